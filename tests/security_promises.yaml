@@ -461,7 +461,7 @@
       tests:
         - test_a_debug_run_is_a_trial_run_whose_results_are_never_reused
     - promise: >-
-        Machines with a release before 0.3.0 take no jobs of a debug run, and no debug run starts while there are any.
+        Machines whose release lacks debug runs take no jobs of one, and no debug run starts while there are any.
       tests:
         - test_older_members_neither_run_nor_report_a_debug_run
     - promise: >-

@@ -1,4 +1,4 @@
-# A standard GitHub Actions workflow. `make demo` runs it on three peers and kills one of them during `simulate`.
+# `make demo` runs this workflow on three machines, and kills one during `simulate`. Another continues from its state.
 name: demo
 on: [push, workflow_dispatch]
 
@@ -41,10 +41,16 @@ jobs:
     outputs:
       result: ${{ steps.steps.outputs.result }}
     steps:
+      - uses: coterie/state@v1
+        with: {path: progress}
       - name: Take ten seconds
         id: steps
         run: |
-          for number in $(seq 1 10); do
+          first=$(($(ls progress | wc -l) + 1))
+          echo "starting at round $first"
+          for number in $(seq $first 10); do
+            touch progress/$number
+            coterie state save
             echo "simulated $number of 10"
             sleep 1
           done

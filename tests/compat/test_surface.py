@@ -5,6 +5,7 @@ from pathlib import Path
 
 import click
 import pytest
+from click.testing import CliRunner
 
 from compat.surface import collect_surface
 from coterie.cli.main import coterie as program
@@ -30,8 +31,9 @@ def test_released_interface_is_still_available(release, surface):
 
 
 def list_help_entries(command, context):
-    """Yield the commands and options that a script finds in `--help`, where each starts an indented line."""
-    path, text = context.command_path, command.get_help(context)
+    """Yield the commands and options that a script finds in the complete help, where each starts an indented line."""
+    path = context.command_path
+    text = CliRunner().invoke(program, ["help", "--all"]).output if command is program else command.get_help(context)
     for flags in re.findall(r"^  (-\S+(?: \S+)*)", text, re.MULTILINE):
         yield from (f"option {path} {flag}" for flag in re.findall(r"(?<![\w-])--?\w[\w-]*", flags))
     hidden = [parameter for parameter in command.params if getattr(parameter, "hidden", False)]

@@ -24,7 +24,7 @@ ARGUMENTS: Mapping[str, tuple[str, ...]] = {
 
 
 def build_arguments(case: Mapping[str, Any], workdir: Path) -> list[str]:
-    """Return the `coterie workflow run` arguments that are equivalent to act's invocation of the case."""
+    """Return the `coterie run` arguments that are equivalent to act's invocation of the case."""
     case_dir = workdir / case["name"]
     arguments = [str(case_dir), "--event", case["event"], "--source", str(workdir), "--checked-out"]
     arguments += ["--env", "ACT=true", "--actor", "nektos/act"]

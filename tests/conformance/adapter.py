@@ -73,5 +73,5 @@ def _add_status_check(source: str | None) -> str:
 
 
 def run(case: Mapping[str, Any], workdir: Path) -> dict[str, Any]:
-    """Run a workflow from act's suite through `coterie workflow run`."""
+    """Run a workflow from act's suite through `coterie run`."""
     return run_case(case, workdir)

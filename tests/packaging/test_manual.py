@@ -72,11 +72,21 @@ def test_links_in_the_readme_resolve():
     assert [(path, anchor) for path, anchor in links if anchor and anchor not in anchors(path)] == []
 
 
-def test_the_quick_start_moves_a_repository_in_five_commands_and_says_that_github_is_untested():
-    section = (ROOT / "README.md").read_text().partition("## Quick start\n")[2].partition("\n## ")[0]
+def test_the_first_screen_of_the_readme_has_the_demo_the_tests_and_a_command():
+    screen = "\n".join((ROOT / "README.md").read_text().splitlines()[:25])
+    assert re.search(r"scraping.*^make demo .*^make test .*coterie exec --each", screen, re.MULTILINE | re.DOTALL)
+
+
+def test_only_the_page_about_upgrading_names_releases():
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
+    naming = [page.name for page in pages if re.search(r"(?<![\d.])0\.[1-6]\.0\b", page.read_text())]
+    assert naming == ["upgrading.md"]
+
+
+def test_the_readme_moves_a_repository_in_five_commands_and_says_that_github_is_untested():
+    section = (ROOT / "README.md").read_text().partition("## Move CI from GitHub\n")[2].partition("\n## ")[0]
     path, move, _ = section.partition("coterie repository migrate --move")
     commands = re.findall(r"(?:^|&& |`)(?:coterie|gh|git) ", path + move, re.MULTILINE)
-    assert re.search(r"^make demo .*\nmake test ", path, re.MULTILINE)
     assert move
     assert len(commands) <= 5
     assert re.search(r"GitHub\s+itself\s+is\s+\[?untested", section)
@@ -150,6 +160,8 @@ def test_commands_and_options_that_the_manual_names_exist():
     assert len(commands) > 100
     problems = []
     for page, line in commands:
+        if line.split() == ["help", "--all"]:  # resolving it prints the help and exits
+            continue
         try:
             command, arguments = command_of(line.split())
         except (click.UsageError, UserError) as error:

@@ -183,20 +183,20 @@ def archive_working_tree() -> bytes:
 def submit(one: Machine, workflow: str) -> str:
     """Submit a workflow as alice and return the run id."""
     (one.root / "home/alice/ci.yml").write_text(workflow, encoding="utf-8")
-    return str(json.loads(one.run("coterie workflow submit ci.yml --json", show=False))["run"])
+    return str(json.loads(one.run("coterie submit ci.yml --json", show=False))["run"])
 
 
 def wait_for(one: Machine, run: str, status: str) -> dict[str, object]:
     """Wait until the run's first job has `status`, and return the job."""
     until = time.monotonic() + RUN_S_MAX
     while time.monotonic() < until:
-        (job,) = json.loads(one.run(f"coterie workflow status {run} --json || true", show=False))["jobs"]
+        (job,) = json.loads(one.run(f"coterie status {run} --json || true", show=False))["jobs"]
         if job["status"] == status:
             return dict(job)
         if job["status"] in ("failure", "cancelled"):
             break
         time.sleep(1.0)
-    one.run(f"coterie workflow explain {run}; coterie workflow logs {run}; coterie doctor; true")
+    one.run(f"coterie explain {run}; coterie logs {run}; coterie doctor; true")
     raise CheckFailed(f"run {run} did not reach status {status}")
 
 
@@ -210,15 +210,15 @@ def check_jobs(one: Machine) -> None:
     """Check that a job runs, and that it is sandboxed."""
     run = submit(one, JOB)
     wait_for(one, run, "success")
-    expect(one.run(f"coterie workflow logs {run} look"), r"Isolation: bwrap")
+    expect(one.run(f"coterie logs {run} look"), r"Isolation: bwrap")
 
 
 def check_untrusted_jobs(one: Machine) -> None:
     """Check that the unit allows the strict sandbox."""
     one.run(OWN_ADDRESS, "root")
-    run = json.loads(one.run("cd bump && coterie workflow submit untrusted.yml --json", show=False))["run"]
+    run = json.loads(one.run("cd bump && coterie submit untrusted.yml --json", show=False))["run"]
     wait_for(one, run, "success")
-    expect(one.run(f"coterie workflow logs {run} look"), r"Isolation: bwrap, strict")
+    expect(one.run(f"coterie logs {run} look"), r"Isolation: bwrap, strict")
 
 
 def check_gpus(one: Machine) -> None:
@@ -226,7 +226,7 @@ def check_gpus(one: Machine) -> None:
     one.run(STAND_IN_GPUS, "root")
     one.run("sudo coterie restart")
     run = submit(one, GPU_JOB)
-    expect(one.run(f"coterie workflow explain {run}"), "does not offer gpu")
+    expect(one.run(f"coterie explain {run}"), "does not offer gpu")
     one.run("sudo coterie service install --gpus")
     wait_for(one, run, "success")
 

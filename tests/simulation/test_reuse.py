@@ -118,10 +118,10 @@ class World:
             "restorable": not original.restores_branch_cache,
             "saved": not original.saves_cache,
             "unprivileged": not (job.feeds_deployment or job.gates_deployment or job.has_privileged_follower),
-            "automatic": job.event == "push" and not job.is_rerun,
+            "automatic": job.event in ("push", "pull_request") and not job.is_rerun,
             "eligible machine": job.label in ("any", ran_on),
         }
-        self.violations += [rule for rule, holds in rules.items() if not holds]
+        self.violations += [f"{rule} ({job.event} of {job.tree})" for rule, holds in rules.items() if not holds]
         self.reused.append(job.tree)
 
     def build_runner(self, name: str, *arguments) -> FakeRunner:
@@ -201,7 +201,7 @@ def test_a_job_goes_to_the_machine_that_can_reuse_it(monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 30))])
+@pytest.mark.parametrize("seed", [0, 22, *mark_nightly(seed for seed in range(1, 30) if seed != 22)])
 def test_members_agree_despite_faults(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     rng = Random(seed)
     cut_s = rng.uniform(5, 16)

@@ -137,7 +137,7 @@ class _UnblockingReporter(SilentReporter):
 
 
 def run_standalone(case: WorkflowCase, directory: Path) -> RunOutcome:
-    """Run the case as `coterie workflow run` does."""
+    """Run the case as `coterie run` does."""
     with _block_steps(case, directory) as (blocked_case, unblock):
         return _run_standalone(blocked_case, directory, _UnblockingReporter(unblock, case.is_cancelled))
 

@@ -14,6 +14,7 @@ from coterie.api.server import serve
 from coterie.api.services import ApiExtensions, ApiServices
 from coterie.api.socket_file import open_control_socket
 from coterie.cluster.audit_log import JobAuditLog
+from coterie.cluster.diagnosis.internals import ClockLogView, RankingView
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
@@ -181,6 +182,12 @@ class FakeDaemon:
     def list_former_members(self) -> tuple[FormerMemberView, ...]:
         return self.former_member_views
 
+    def get_clock_log(self, limit: int) -> ClockLogView:
+        return ClockLogView(())
+
+    def get_ranking(self, prefix: str, job: str) -> RankingView:
+        return RankingView("", ())
+
     def get_clock(self) -> ClockView:
         return ClockView("bafyreigenesis", ("bafyreihead",), {PEER: (7, "bafyreihead")}, "3f2a9c" * 8, 1204, 0)
 
@@ -193,7 +200,7 @@ class FakeDaemon:
     def run(self, prefix: str) -> RunView:
         matches = [view for run_id, view in self.run_views.items() if run_id.startswith(prefix)]
         if not matches:
-            raise NotFound(f"no run begins with {prefix!r}", "list them with `coterie workflow list`")
+            raise NotFound(f"no run begins with {prefix!r}", "list them with `coterie list`")
         if len(matches) > 1:
             raise NotFound(f"{prefix!r} may be any of " + ", ".join(view.run for view in matches), "give more letters")
         return matches[0]

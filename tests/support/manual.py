@@ -16,12 +16,15 @@ from pathlib import Path
 import yaml
 
 from support.git_repository import ENVIRON
+from support.pseudo_terminal import start_in_terminal
 from support.real_daemon import COMMAND_S_MAX, LOOPBACK, make_isolated_env
 from support.tiers import require_marker
 
 DOCS = Path(__file__).parents[2] / "docs"
 BLOCK = re.compile(r"as `(?P<path>\S+)`:\n\n```\w+\n(?P<text>.*?)```|```console\n(?P<session>.*?)```", re.DOTALL)
 COMMAND = re.compile(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", re.MULTILINE)
+CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\r")
+COLUMNS = 100
 SETTINGS = {
     "public_network": False,
     "local_discovery": False,
@@ -46,13 +49,10 @@ class Machine:
         settings.write_text(yaml.safe_dump({**SETTINGS, **paths, **overrides}))
 
     def run(self, command: str) -> subprocess.CompletedProcess[str]:
-        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
-        environment = {**make_isolated_env(self.home), **ENVIRON, "HOME": str(self.home), "PATH": path}
-        environment["COTERIE_SOCKET"] = str(self.home / "s")
         return subprocess.run(
             ["bash", "-c", command],
             cwd=self.directory,
-            env=environment | self.variables,
+            env=self._build_environment(),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -60,11 +60,27 @@ class Machine:
             check=False,
         )
 
+    def run_in_terminal(self, command: str, prompts: list[str]) -> subprocess.CompletedProcess[str]:
+        """Press Enter at each of the `prompts`. Everything that the terminal received is the result's `stdout`."""
+        environment = {**self._build_environment(), "GIT_PAGER": "cat"}
+        with start_in_terminal(["bash", "-c", command], self.directory, environment, COLUMNS) as terminal:
+            for prompt in prompts:
+                terminal.expect(prompt)
+                terminal.type("\n")
+            code = terminal.wait()
+        return subprocess.CompletedProcess(command, code, CONTROL_SEQUENCE.sub("", terminal.output), "")
+
+    def _build_environment(self) -> dict[str, str]:
+        path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+        own = {"HOME": str(self.home), "PATH": path, "COTERIE_SOCKET": str(self.home / "s")}
+        return {**make_isolated_env(self.home), **ENVIRON, **own, **self.variables}
+
 
 class Reader:
     """Follows pages on machines that are created when a prompt first names them."""
 
-    def __init__(self, root: Path, settings: Mapping[str, object]) -> None:
+    def __init__(self, root: Path, settings: Mapping[str, object], has_terminal: bool) -> None:
+        self._has_terminal = has_terminal
         self._root = root
         self._settings = settings
         self.machines: dict[str, Machine] = {}
@@ -99,23 +115,24 @@ class Reader:
             del machine.variables[command.removeprefix("unset ")]
             return ""
         filled = re.sub(r"\b[A-Z_]+\b", lambda word: self.placeholders.get(word[0], word[0]), command)
-        if export := re.fullmatch(r"export (\w+)=(\S+)", filled):
+        if export := re.fullmatch(r'export (\w+)=(\S+|".*")', filled):
             machine.variables[export[1]] = machine.run(f"printf %s {export[2]}").stdout
             return ""
-        result = machine.run(filled)
+        prompts = [line for line in expected.splitlines() if line.endswith("[Y/n]:")]
+        result = machine.run_in_terminal(filled, prompts) if self._has_terminal else machine.run(filled)
         output = result.stdout + result.stderr
         assert result.returncode == 0, f"{command}\n{output}"
         if command.startswith("coterie invite"):
-            self.placeholders["TOKEN"] = result.stdout.strip()
+            [self.placeholders["TOKEN"]] = re.findall(r"^coterie\S+$", result.stdout, re.MULTILINE)
         for line in expected.splitlines():
             assert re.search(".*".join(map(re.escape, line.split("…"))), output), f"{command}\n{output}"
         return result.stdout
 
 
 @contextmanager
-def open_reader(root: Path, **settings: object) -> Generator[Reader]:
+def open_reader(root: Path, *, has_terminal: bool = False, **settings: object) -> Generator[Reader]:
     """Yield a reader whose machines have these settings, and stop their daemons afterwards."""
-    reader = Reader(root, settings)
+    reader = Reader(root, settings, has_terminal)
     try:
         yield reader
     finally:

@@ -1,5 +1,6 @@
 """Runs a program on a pseudo-terminal, and interacts with it as a user would."""
 
+import codecs
 import fcntl
 import os
 import select
@@ -23,6 +24,7 @@ class PseudoTerminal:
         self._position = 0
         self._initial_modes = termios.tcgetattr(slave)
         self.process: subprocess.Popen[bytes]
+        self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
         self.output = ""
 
     def type(self, keys: str) -> None:
@@ -56,16 +58,18 @@ class PseudoTerminal:
     def _read(self) -> bool:
         is_ready = bool(select.select([self._master], [], [], _POLL_S)[0])
         if is_ready:
-            self.output += os.read(self._master, 65536).decode(errors="replace")
+            self.output += self._decoder.decode(os.read(self._master, 65536))
         return is_ready
 
 
 @contextmanager
-def start_in_terminal(command: Sequence[str], directory: Path, env: Mapping[str, str]) -> Generator[PseudoTerminal]:
-    """Start `command` with a new controlling terminal of 40 rows and 200 columns. It is killed on exit."""
+def start_in_terminal(
+    command: Sequence[str], directory: Path, env: Mapping[str, str], columns: int = 200
+) -> Generator[PseudoTerminal]:
+    """Start `command` with a new controlling terminal of 40 rows. It is killed on exit."""
     master, slave = os.openpty()
     terminal = PseudoTerminal(master, slave)
-    terminal.resize(40, 200)
+    terminal.resize(40, columns)
     variables = {**env, "TERM": "xterm", "NO_COLOR": "1"}
     try:
         with subprocess.Popen(

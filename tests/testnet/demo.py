@@ -1,4 +1,4 @@
-"""`make demo`: run a workflow on three daemons, kill the one that runs `simulate`, and show that the run finishes.
+"""`make demo`: run a workflow on three daemons, kill the one that runs `simulate`, and show that another continues it.
 
 The demo uses only the `coterie` command and the control sockets, like any other client.
 """
@@ -100,7 +100,11 @@ class Demo:
             raise DemoFailed(f"the run ended with the status {run['status']}")
         if find_victim_job(run)["peer"] not in [machine.peer for machine in self.machines]:
             raise DemoFailed(f"no survivor took over {VICTIM_JOB}")
+        [first] = re.findall(r"starting at round (\d+)", self._read_victim_log(self.machines[0]).decode())
+        if first == "1":
+            raise DemoFailed(f"{VICTIM_JOB} started over instead of continuing from its state")
         print()
+        say(f"{VICTIM_JOB} did not start over: it continued from its saved state, at round {first} of 10.", GREEN)
         say(f"All {len(run['jobs'])} jobs succeeded, and the result is final.", GREEN)
 
     def compare_clocks(self) -> None:
@@ -137,7 +141,7 @@ class Demo:
 
     def _read_victim_log(self, holder: Machine) -> bytes:
         job = find_victim_job(holder.client.run(self._run_id))
-        if not job["step"]:  # the job is claimed, but may have no log yet
+        if job["status"] == "running" and not job["step"]:  # claimed, but it may have no log yet
             return b""
         return b"".join(holder.client.log(self._run_id, VICTIM_JOB, job["attempt"], follow=False))
 

@@ -28,6 +28,8 @@ def test_demo(tmp_path: Path) -> None:
     [victim] = re.findall(r"(peer-\d) was killed", output)
     survivors = sorted({"peer-1", "peer-2", "peer-3"} - {victim})
     assert re.search(rf"simulate +({'|'.join(survivors)}) took over", output), output
+    [first_round] = re.findall(r"continued from its saved state, at round (\d+)", output)
+    assert int(first_round) > 3
     assert "All 6 jobs succeeded, and the result is final" in output
     assert f"clocks of {' and '.join(survivors)} agree" in output
 

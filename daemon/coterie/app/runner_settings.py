@@ -135,7 +135,9 @@ def build_isolation_view(
     level = isolation.level if isolation.accepts_jobs else "none"
     meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"
     if isolation.accepts_jobs and isinstance(strict, StrictUnavailable):
-        meaning += f"{UNTRUSTED_DECLINED}, because {strict.reason} (fix: {strict.remedy})"
+        meaning += f"{UNTRUSTED_DECLINED}, because {strict.reason}"
+        if strict.remedy not in isolation.remedy:
+            meaning += f" (fix: {strict.remedy})"
     problem, loss = (isolation.problem, isolation.loss) if slots else ("", "")
     if loss and isinstance(strict, StrictUnavailable):
         loss += UNTRUSTED_DECLINED

@@ -13,6 +13,14 @@ ALIASES: Final[Mapping[str, str]] = {
     "start": "up",
     "stop": "down",
     "info": "status",
+    **dict.fromkeys(("repo", "repos", "repositories"), "repository"),
+    **dict.fromkeys(("machines", "peers", "nodes", "members", "machines list", "peers list"), "peer list"),
+    **dict.fromkeys(("schedules", "schedule list", "schedules list", "cron list"), "workflow registered"),
+    **dict.fromkeys(("runs", "runs list", "jobs", "history"), "workflow list"),
+    "machine": "peer",
+    "secrets": "secret",
+    "settings": "config",
+    "log": "workflow logs",
     "run list": "workflow list",
     "run view": "workflow status",
     "run watch": "workflow watch",
@@ -32,6 +40,10 @@ ALIASES: Final[Mapping[str, str]] = {
 }
 """Maps the first one or two arguments to the equivalent command."""
 
+_SCHEDULE_ADVICE: Final = (
+    "to add one: coterie exec --cron, or coterie workflow register FILE; to list them: coterie workflow registered; "
+    "to remove one: coterie workflow unregister NAME"
+)
 ADVICE: Final[Mapping[str, str]] = {
     "job": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
     "dispatch": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
@@ -39,6 +51,10 @@ ADVICE: Final[Mapping[str, str]] = {
     "login": "machines join with a token: run `coterie invite` here, then `coterie join TOKEN` on the new machine",
     "auth": "machines join with a token: run `coterie invite` here, then `coterie join TOKEN` on the new machine",
     "rm": "old runs are deleted automatically; to stop a run: coterie cancel RUN",
+    **dict.fromkeys(("id", "whoami"), "for this machine's name and peer ID: coterie status"),
+    **dict.fromkeys(("schedule", "cron"), _SCHEDULE_ADVICE),
+    **dict.fromkeys(("map", "each", "parallel"), "to run a command for each line: coterie exec --each FILE -- COMMAND"),
+    "drain": "to stop this machine from taking jobs: coterie peer drain",
     "node": "to list machines: coterie peer list",
 }
 """Hints for commands that do not exist or are ambiguous."""

@@ -111,19 +111,11 @@ COMMANDS = {
 }
 
 SHORTCUTS = {
-    "cancel, approve, ps": "The word `workflow` is optional; ps means list.",
+    "approve, download, ps": "The word `workflow` is optional; ps means list.",
     "start, stop": "Aliases for up and down.",
 }
 
 EPILOG = """\b
-First steps:
-  coterie run ci.yml            run a GitHub Actions workflow locally
-  coterie up -d                 create a coterie and start its first daemon
-  coterie invite                then elsewhere: coterie join -d TOKEN
-  coterie repository add        in a clone: run its workflows on every push
-  git push && coterie watch     follow the runs of your push
-
-\b
 Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed,
 5 not found, 65 invalid workflow, 69 no daemon, 75 try later,
 130 interrupted.
@@ -146,7 +138,7 @@ Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed,
     help="Control socket of the daemon  [default: COTERIE_SOCKET, else the user's or the system's daemon]",
 )
 def coterie(socket: Path | None) -> None:
-    """Run workflows peer to peer on machines that trust each other, with no central server."""
+    """Run commands and workflows on your own machines, with no server."""
 
 
 @click.command("completion", epilog='Example:  eval "$(coterie completion bash)"')

@@ -171,15 +171,15 @@ text_argument = partial(click.argument, callback=reject_empty)
 
 def run_argument(command: Command) -> Command:
     """Add the RUN argument: `last`, an ID, a unique ID prefix, or any other form that `targets.find_run` accepts."""
-    return text_argument("run", shell_complete=_complete_run)(command)
+    return text_argument("run", shell_complete=complete_run)(command)
 
 
 def optional_run_argument(command: Command) -> Command:
     """Add an optional RUN argument, as in `run_argument`."""
-    return text_argument("run", required=False, shell_complete=_complete_run)(command)
+    return text_argument("run", required=False, shell_complete=complete_run)(command)
 
 
-def _complete_run(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
+def complete_run(context: click.Context, parameter: click.Parameter, incomplete: str) -> list[str]:
     from coterie.app.local.store.directories import iter_local_runs
     from coterie.client.calls.client import find_client
 

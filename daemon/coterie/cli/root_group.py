@@ -8,10 +8,20 @@ import click
 from coterie.cli.lazy import LazyGroup
 from coterie_protocols.errors import UserError
 
-EVERYDAY: Final = ("run", "submit", "watch", "list", "logs", "rerun", "dashboard", "status", "repository", "up")
-"""The commands and aliases that the help lists first."""
-RARE: Final = ("blob", "bootstrap", "p2p", "p2p-workflow", "store")
-"""The commands that the help lists last, by name only."""
+FIRST_STEPS: Final = {
+    "coterie up -d": "Create a coterie on this machine.",
+    "coterie invite": "Then, on another: coterie join -d TOKEN",
+    "coterie exec --each FILE -- CMD": "Run CMD for each line, on all machines.",
+    "coterie run ci.yml": "Run a GitHub Actions workflow here.",
+    "coterie repository add": "In a clone: run it on every push.",
+}
+EVERYDAY: Final = {
+    "Start work": ("exec", "run", "submit", "repository", "secret"),
+    "Follow runs": ("list", "watch", "logs", "explain", "cancel", "rerun", "dashboard"),
+    "Machines": ("up", "status", "peer", "config", "doctor", "testnet"),
+}
+"""The commands and aliases that the short help lists."""
+_LISTS_ALL: Final = "coterie.lists_all"
 
 
 class RootGroup(LazyGroup):
@@ -27,6 +37,9 @@ class RootGroup(LazyGroup):
         """Resolve a command or an alias. An alias's usage and examples show the name that was typed."""
         if not args or args[0] in self.entries or args[0].startswith("-"):
             return super().resolve_command(ctx, args)
+        if args in (["help", "--all"], ["help", "-a"]):
+            ctx.meta[_LISTS_ALL] = True
+            return self.resolve_command(ctx, ["--help"])
         if args[0] in ("help", "version"):
             return self.resolve_command(ctx, [*args[1:], f"--{args[0]}"])
         from coterie.cli.command_aliases import resolve_alias  # Needed only for unknown commands.
@@ -37,15 +50,6 @@ class RootGroup(LazyGroup):
         if not alias.command:
             return super().resolve_command(ctx, args)
         return alias.typed, self._copy_as_alias(ctx, alias.command, alias.typed), list(alias.arguments)
-
-    def invoke(self, ctx: click.Context) -> Any:
-        """Run the command. If `workflow` was omitted on the command line, omit it from error hints too."""
-        try:
-            return super().invoke(ctx)
-        except UserError as error:
-            if ctx.invoked_subcommand != "workflow":
-                error.hint = error.hint.replace("coterie workflow ", "coterie ")
-            raise
 
     def _copy_as_alias(self, ctx: click.Context, path: Iterable[str], typed: str) -> click.Command:
         command: click.Command | None = self
@@ -69,22 +73,35 @@ class RootGroup(LazyGroup):
             f"workflow {name}": line for commands in COMMANDS.values() for name, (_, line) in commands.items()
         }
         words = [word for words in self.shortcuts for word in words.split(", ")]
-        words += [word for word in EVERYDAY if word not in self.entries and word not in words]
+        words += [word for names in EVERYDAY.values() for word in names if word in ALIASES and word not in self.entries]
         return [*super().list_summaries(), *((word, summaries[ALIASES[word]]) for word in words)]
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the everyday commands, the others by topic, the shortcuts, and the rare commands."""
-        summaries = dict(self.list_summaries())
-        others = {
-            heading: names
-            for heading, commands in self.sections.items()
-            if (names := [name for name in commands if name not in EVERYDAY + RARE])
-        }
-        width = max(len(name) for name in self.entries if name not in RARE)
-        for heading, listed in {"Everyday commands": EVERYDAY, **others}.items():
-            with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), summaries[name]) for name in listed])
+    def format_help(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        self.format_usage(ctx, formatter)
+        self.format_help_text(ctx, formatter)
+        with formatter.section("First steps"):
+            formatter.write_dl(list(FIRST_STEPS.items()), col_max=max(map(len, FIRST_STEPS)))
+        self._format_sections(formatter, EVERYDAY)
+        if ctx.meta.get(_LISTS_ALL):
+            self._format_other_commands(formatter)
+        click.Command.format_options(self, ctx, formatter)
+        if ctx.meta.get(_LISTS_ALL):
+            self.format_epilog(ctx, formatter)
+        else:
+            formatter.write("\nFor all commands and the exit codes, run: coterie help --all\n")
+
+    def _format_other_commands(self, formatter: click.HelpFormatter) -> None:
+        listed = {name for names in EVERYDAY.values() for name in names}
+        others = {heading: [name for name in names if name not in listed] for heading, names in self.sections.items()}
+        self._format_sections(formatter, others)
         with formatter.section("Shortcuts"):
-            formatter.write_dl(list(self.shortcuts.items()), col_max=max(map(len, self.shortcuts)))
-        with formatter.section("Rarely needed"):
-            formatter.write_dl([(name, summaries[name]) for name in RARE])
+            formatter.write_dl(list(self.shortcuts.items()))
+
+    def _format_sections(self, formatter: click.HelpFormatter, sections: Mapping[str, Iterable[str]]) -> None:
+        summaries = dict(self.list_summaries())
+        width = max(len(name) for names in sections.values() for name in names)
+        for heading, names in sections.items():
+            rows = [(name.ljust(width), summaries[name]) for name in names if name in summaries]
+            if rows:
+                with formatter.section(heading):
+                    formatter.write_dl(rows)

@@ -12,6 +12,7 @@ import trio
 
 from coterie.cluster.debugging.pause_views import list_pauses
 from coterie.cluster.diagnosis.authority import describe_unsafe_members, read_trigger, read_undeclared_trigger
+from coterie.cluster.diagnosis.internals import ClockLogView, RankingView, build_clock_log, build_ranking
 from coterie.cluster.diagnosis.voter_risks import find_voter_risk
 from coterie.cluster.interface import MapSummary, Values
 from coterie.cluster.job_view_cache import JobViewCache
@@ -230,6 +231,12 @@ class DaemonService:
         """Return the heads, frontier and digest of this peer's clock."""
         return replace(build_clock_view(self._replica), held_up_by=describe_pruning_blocker(self._replica))
 
+    def get_clock_log(self, limit: int) -> ClockLogView:
+        return build_clock_log(self._replica, limit)
+
+    def get_ranking(self, prefix: str, job: str) -> RankingView:
+        return build_ranking(self._replica, self._find_run(prefix), job)
+
     def list_runs(self, limit: int) -> tuple[RunView, ...]:
         """Return up to `limit` runs, newest first."""
         runs = self._replica.runs.workflow_runs
@@ -299,7 +306,7 @@ class DaemonService:
         if (exact := self._replica.runs.get(RunId(prefix))) is not None and exact.submission is not None:
             return exact
         if parse_run_name(prefix):
-            raise NotFound(f"{prefix!r} is a run's number, not its ID", "pass the ID; see: coterie workflow list")
+            raise NotFound(f"{prefix!r} is a run's number, not its ID", "pass the ID; see: coterie list")
         runs = self._replica.runs.find(prefix)
         if len(runs) == 1:
             return runs[0]
@@ -309,7 +316,7 @@ class DaemonService:
                 f"; runs that finished before {format_rfc3339(horizon_ms)[:10]} have been pruned" if horizon_ms else ""
             )
             detail = "; older runs are still being synchronized" if self._replica.log.is_partial else detail
-            raise NotFound(f"run {prefix!r} not found{detail}", "see: coterie workflow list")
+            raise NotFound(f"run {prefix!r} not found{detail}", "see: coterie list")
         candidates = ", ".join(run.id for run in runs[:CANDIDATES_SHOWN_MAX])
         raise NotFound(f"the prefix {prefix!r} matches {len(runs)} runs: {candidates}", "use a longer prefix")
 

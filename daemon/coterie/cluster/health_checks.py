@@ -23,13 +23,16 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
 from coterie.formats.findings import group_findings, identify_cause
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
+from coterie.node.network.addresses import is_loopback
 from coterie.node.network.path_advice import RELAY_HINT, Member
 from coterie.node.network.report import NetworkReport
 from coterie.node.network.verdict import Verdict, build_verdict, find_limited_relays
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT
+from coterie.system.locations import TESTNET_NAME
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
 
+SINGLE_MACHINE = "single machine"
 CLOCK_SKEW_WARN_S: Final = SKEW_TOLERANCE_MS / 1000
 """The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""
 
@@ -91,8 +94,10 @@ class HealthChecks:
             yield from _check_added(self.triggers)
         yield from self._check_environments(members)
         yield from self._check_patterns()
+        # Every testnet depends on one computer, and has nothing to protect.
+        is_testnet = status.coterie_name == TESTNET_NAME and all(map(is_loopback, status.addresses))
         for check in self.feature_checks:
-            yield from check()
+            yield from (item for item in check() if not is_testnet or item.name != SINGLE_MACHINE)
         if self.report is not None:
             report, others = self.report(), list_other_members(members)
             yield from check_dht(report)
@@ -375,7 +380,7 @@ def check_dht(report: NetworkReport) -> Iterator[CheckView]:
     if report.dht and not report.dht.peers and report.bootstrap and report.bootstrap.last_age_s is not None:
         message = "no IPFS node responds, so machines on other networks cannot be found through the DHT"
         fix = (
-            "see `coterie bootstrap history`; list a reachable machine in `bootstrap`, or your own node in `ipfs_nodes`"
+            "the public nodes may no longer be operated; list a reachable machine or your own IPFS node in `bootstrap`"
         )
         yield CheckView("ipfs nodes", "warn", message, fix)
 

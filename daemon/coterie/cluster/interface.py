@@ -5,6 +5,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from typing import Literal, Protocol
 
+from coterie.cluster.diagnosis.internals import ClockLogView, RankingView
 from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
@@ -129,6 +130,12 @@ class Daemon(RunViews, Protocol):
 
     def get_clock(self) -> ClockView:
         """Return the heads, frontier and digest of this peer's clock."""
+        ...
+
+    def get_clock_log(self, limit: int) -> ClockLogView: ...
+
+    def get_ranking(self, prefix: str, job: str) -> RankingView:
+        """Return the distances between a job and the machines. May raise NotFound."""
         ...
 
     async def wait_for_copy(self, prefix: str) -> CopiesView:

@@ -161,7 +161,7 @@ def parse_user_cid(text: str) -> Cid:
     try:
         decoded = libipld.decode_cid(text)
     except (ValueError, TypeError):
-        hint = "a CID looks like bafkrei… or bafybei…; see: coterie workflow artifacts"
+        hint = "a CID looks like bafkrei… or bafybei…; see: coterie artifacts"
         raise UserError(f"{text!r} is not a valid CID", hint) from None
     codec, multihash = int(decoded["codec"]), decoded["hash"]
     if codec == _DAG_CBOR:

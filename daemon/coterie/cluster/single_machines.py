@@ -4,7 +4,7 @@ import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 
-from coterie.cluster.health_checks import CheckView
+from coterie.cluster.health_checks import SINGLE_MACHINE, CheckView
 from coterie.formats.humanize import format_names
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.identity import PeerId
@@ -79,4 +79,4 @@ def check_single_machines(
             fixes.append(f"run `coterie recovery new` on {members.get_name(machine)}, and store the key elsewhere")
         if duties:
             message = f"these depend on {members.get_name(machine)} alone: {'; '.join(duties)}"
-            yield CheckView("single machine", "warn", message, "; ".join(fixes))
+            yield CheckView(SINGLE_MACHINE, "warn", message, "; ".join(fixes))

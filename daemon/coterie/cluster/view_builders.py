@@ -14,6 +14,7 @@ from coterie.cluster.diagnosis.approvers import (
 from coterie.cluster.diagnosis.authority import (
     PlannedTrigger,
     explain_authority,
+    is_restricted,
     list_authority_warnings,
     name_initiators,
 )
@@ -112,6 +113,7 @@ def build_run_view(
             *list_authority_warnings(replica, run, trigger),
         ),
         authority=explain_authority(replica, run, trigger),
+        is_restricted=is_restricted(replica, run, trigger),
         is_trial=run.origin is not None and run.origin.is_trial,
         is_debug=submission.op.is_debug,
         is_shadow=bool(provenance and provenance.is_shadow),
@@ -357,6 +359,7 @@ def build_member_view(
         paused=replica.capacity.get_pause_reason(peer),
         capacity=None if machine is None else _build_capacity_view(machine, reserved),
         version=name_release(replica.members.get_version(peer)),
+        is_voter=peer in replica.finality.voters,
     )
 
 

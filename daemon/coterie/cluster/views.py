@@ -186,6 +186,8 @@ class RunView:
     cancel_reason: str = ""
     conclusion: Conclusion = field(default="queued", init=False)
     """The status, or `skipped` if the run skipped all its jobs. The status of such a run is `success`."""
+    is_restricted: bool = False
+    """Whether its `authority` withholds something that an ordinary run has."""
     authority: str = ""
     """A sentence about what the run's jobs may do, and who requested it."""
     duplicate_of: str | None = None

@@ -96,7 +96,7 @@ async def prepare_retry(
     execution = live or submissions.load_read_only(record)
     position = None if step is None else get_step_position(execution, step)
     if position is None and not any(execution.machine.counts()[state] for state in ("failed", "cancelled")):
-        hint = f"to run it again, use `coterie workflow rerun {record.id}`"
+        hint = f"to run it again, use `coterie rerun {record.id}`"
         raise InvalidExecutionState(f"execution {record.id} has no failed steps", hint)
 
     def act(live: LiveExecution, now_ms: int) -> None:
@@ -205,7 +205,7 @@ async def _require_active(submissions: Submissions, id_: str) -> LiveExecution:
         command = "rerun" if record.state == "completed" else "retry"
         outcome = {"cancelled": "was cancelled"}.get(record.state, f"has {record.state}")
         raise InvalidExecutionState(
-            f"execution {record.id} {outcome} and can no longer be changed", f"coterie workflow {command} {record.id}"
+            f"execution {record.id} {outcome} and can no longer be changed", f"coterie {command} {record.id}"
         )
     return live
 
@@ -243,7 +243,7 @@ def check_answer(live_notes: list[tuple[int, JournalNote]], step: str, value: Js
     answer_seqs = [seq for seq, note in live_notes if note.kind == "answered"]
     if not prompts or (answer_seqs and answer_seqs[-1] > prompts[-1][0]):
         raise NotWaitingForInput(
-            f"step {step} is not waiting for input", "list pending prompts with `coterie workflow status RUN`"
+            f"step {step} is not waiting for input", "list pending prompts with `coterie status RUN`"
         )
     validator: Any = jsonschema.Draft202012Validator(prompts[-1][1].body["form"])
     errors = list(validator.iter_errors(value))

@@ -69,7 +69,7 @@ def _explain_step(
 
 def _explain_running_step(live: LiveExecution, position: int, notes: list[JournalNote], now_ms: int) -> str:
     if notes and notes[-1].kind == "asked":
-        return f"waiting for input: coterie workflow answer {live.record.id} {live.steps.id(position)}"
+        return f"waiting for input: coterie answer {live.record.id} {live.steps.id(position)}"
     running = live.running.get(position)
     if running is None:
         return ""

@@ -4,9 +4,7 @@ import re
 from typing import Final
 
 from coterie_protocols.dialects import get_moved_dialect
-from coterie_protocols.workflow.syntax.node_values import get_fields
-from coterie_protocols.workflow.syntax.yaml_nodes import Scalar
-from coterie_protocols.workflow.syntax.yaml_reader import read_yaml_untrusted
+from coterie_protocols.workflow.syntax.workflow_name import read_top_level_name
 
 NAME_CHARS_MAX: Final = 200
 UNNAMED: Final = " "
@@ -25,5 +23,4 @@ def replace_emoji(text: str) -> str:
 
 
 def read_workflow_name(text: str) -> str:
-    name = get_fields(read_yaml_untrusted(text)[0]).get("name")
-    return (name.text if isinstance(name, Scalar) else "")[:NAME_CHARS_MAX] or UNNAMED
+    return read_top_level_name(text)[:NAME_CHARS_MAX] or UNNAMED

@@ -117,6 +117,7 @@ class MemberDocument(TypedDict):
     paused: NotRequired[str]
     capacity: NotRequired[CapacityDocument | None]
     version: NotRequired[str]
+    is_voter: NotRequired[bool]
 
 
 class FormerMemberDocument(TypedDict):
@@ -151,6 +152,32 @@ class ClockDocument(TypedDict):
     held_up_by: NotRequired[str | None]
     is_excerpt: NotRequired[bool]
     schema: Literal["coterie.clock/1"]
+
+
+class ClockEventDocument(TypedDict):
+    cid: str
+    author: str
+    at: str
+    parents: list[str]
+    ops: list[str]
+
+
+class ClockLogDocument(TypedDict):
+    events: list[ClockEventDocument]
+    schema: Literal["coterie.clock-log/1"]
+
+
+class CandidateDocument(TypedDict):
+    peer: str
+    name: str
+    distance: int
+    has_claimed: bool
+
+
+class RankingDocument(TypedDict):
+    hash: str
+    candidates: list[CandidateDocument]
+    schema: Literal["coterie.ranking/1"]
 
 
 class ObstacleDocument(TypedDict):
@@ -256,6 +283,7 @@ class RunDocument(TypedDict):
     cancelled_at: NotRequired[str | None]
     cancel_reason: NotRequired[str]
     conclusion: NotRequired[Literal["queued", "running", "success", "failure", "cancelled", "skipped"]]
+    is_restricted: NotRequired[bool]
     authority: NotRequired[str]
     duplicate_of: NotRequired[str | None]
     can_rerun: NotRequired[bool]
@@ -598,6 +626,7 @@ class RegistrationDocument(TypedDict):
     last_status: str | None
     last_at: str | None
     last_conclusion: NotRequired[str | None]
+    title: NotRequired[str]
     schema: Literal["coterie.registration/1"]
 
 

@@ -13,6 +13,8 @@ TIMESTAMP_CHARS: Final = len("2026-11-21T14:31:00.123Z ")
 GROUP: Final = "##[group]"
 END_GROUP: Final = "##[endgroup]"
 ERROR: Final = "##[error]"
+SETUP_GROUP: Final = f"{GROUP}Authority and sandbox"
+NO_CHECKOUT_HINT: Final = "The workspace is empty. If the job needs your files, add `- uses: actions/checkout@v4`."
 IMAGE_LINE_PREFIX: Final = "Image: "
 HEADLESS_LINES_MAX: Final = 10_000
 """How many of its last lines are selected for a step whose heading is not in the log."""

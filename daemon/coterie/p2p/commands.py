@@ -143,8 +143,14 @@ def update(socket: Path | None, as_json: bool, id: str, status: str, result: Any
         )
     if as_json:
         _print_workflow(coordinator, id)
+        return
+    from coterie.p2p.workflows import parse_status
+
+    current = _require_workflow(coordinator, id)["status"]
+    if parse_status(current) == parse_status(status):
+        print_message(f"{id} is {current}")
     else:
-        print_message(f"{id} is {_require_workflow(coordinator, id)['status']}")
+        print_message(f"{id} is {current}, not {status}: the coterie runs it, so its run decides its status")
 
 
 @p2p.group("peer", cls=CommandGroup)

@@ -9,11 +9,15 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, single_option
+from coterie.cli.render.formatting import map_peer_names
 from coterie.cli.render.output import print_fields, print_json, print_message, print_raw
 from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, format_value, resolve_socket
+from coterie.system.locations import JOB_SOCKET_VARIABLE
 from coterie_protocols.errors import NotFound, UserError
 
 if TYPE_CHECKING:
+    from coterie.client.calls.client import Client
+    from coterie.formats.documents import MembersDocument
     from coterie.p2p.scheduler import P2PWorkflowScheduler
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -39,7 +43,11 @@ def p2p_workflow() -> None:
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
     """Show the number of pending, assigned and completed tasks."""
-    summary = create_scheduler(socket).get_status()
+    scheduler = create_scheduler(socket)
+    summary = scheduler.get_status()
+    if members := _fetch_members(scheduler.client):
+        summary["known_peers"] = len(members["members"]) - 1
+        summary["machines"] = [member["name"] for member in members["members"]]
     if as_json:
         print_json({"schema": "coterie.p2p-scheduler/1", **summary})
     else:
@@ -131,15 +139,37 @@ def check_tags(as_json: bool, tags: tuple[str, ...], more: tuple[str, ...]) -> N
 @p2p_workflow.command("clock", epilog="Example:  coterie p2p-workflow clock --json")
 @daemon_options
 def clock(socket: Path | None, as_json: bool) -> None:
-    """Show this worker's clock."""
-    merkle_clock = create_scheduler(socket).merkle_clock
+    """Show the coterie's clock or, without a daemon, this worker's.
+
+    With --json, prints this worker's clock, with the coterie's under `coterie_clock`.
+    """
+    scheduler = create_scheduler(socket)
+    merkle_clock = scheduler.merkle_clock
+    members = _fetch_members(scheduler.client)
+    shared = scheduler.client.clock() if members else None
     if as_json:
-        print_json({"schema": "coterie.p2p-clock/1", **merkle_clock.to_dict()})
+        print_json({"schema": "coterie.p2p-clock/1", **merkle_clock.to_dict(), "coterie_clock": shared})
+    elif members and shared:
+        names = map_peer_names(members)
+        counts = ", ".join(f"{names.get(peer, peer)}: {seq}" for peer, (seq, _) in sorted(shared["frontier"].items()))
+        print_fields({"head": " ".join(shared["heads"]), "events": str(shared["events"]), "entries": counts})
     else:
         counts = ", ".join(f"{peer}: {count}" for peer, count in merkle_clock.vector.items())
         print_fields(
             {"head": merkle_clock.head_hash or "", "height": str(merkle_clock.logical_clock), "entries": counts}
         )
+
+
+def _fetch_members(client: "Client") -> "MembersDocument | None":
+    """Return None without a daemon, and in a job, which cannot ask for them."""
+    from coterie.client.calls.connection import DaemonNotRunning
+
+    if JOB_SOCKET_VARIABLE in os.environ:
+        return None
+    try:
+        return client.members()
+    except DaemonNotRunning:
+        return None
 
 
 def create_scheduler(socket: Path | None) -> "P2PWorkflowScheduler":

@@ -252,7 +252,7 @@ class CoreSettings(SettingsModel, defer_build=True):
     host: no sandbox. Each job has its own workspace, HOME and TMPDIR, and has all the privileges of the daemon's user.
     walled: require a sandbox. Use bwrap, or fall back to landlock. If neither works, this machine accepts no jobs but
       otherwise operates normally. The log, `coterie status` and `coterie doctor` explain how to enable a sandbox.
-    This setting does not apply to `coterie: 1` files that `coterie workflow submit` sends directly to this daemon.
+    This setting does not apply to `coterie: 1` files that `coterie submit` sends directly to this daemon.
     Their steps run as the daemon's user, because anyone who can submit them already has that user's privileges. With
     --placement, their steps run as ordinary jobs and are isolated."""
     isolation_shows: Annotated[Directories, LOCAL_RUNS] = ()

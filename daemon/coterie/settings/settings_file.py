@@ -3,6 +3,7 @@
 The line of every setting is recorded for error messages. The key file uses Kubo's swarm.key format.
 """
 
+import codecs
 import re
 from base64 import b64decode
 from collections.abc import Mapping, Sequence
@@ -47,13 +48,27 @@ def read_settings_file(path: Path) -> SettingsFile:
             f"cannot read {path}: {error.strerror}", "specify another file with --config or COTERIE_CONFIG"
         ) from error
     try:
-        return _parse_settings(path, yaml.SafeLoader(content))
-    except yaml.MarkedYAMLError as error:
-        line = f":{error.problem_mark.line + 1}" if error.problem_mark else ""
+        settings = _parse_settings(path, yaml.SafeLoader(content))
+    except UserError:
+        _raise_for_syntax(path, content)
+        raise
+    except (yaml.YAMLError, ValueError) as error:
+        _raise_for_syntax(path, content)
+        if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
+            raise UserError(f"{path}: invalid YAML: a value is not a valid date or number; quote it") from None
         problem = re.sub(r"(alias|tag|handle) ['\"].*", r"\1", str(error.problem))  # a secret may start with * or !
-        raise UserError(f"{path}{line}: invalid YAML: {problem}") from error
-    except yaml.YAMLError as error:
-        raise UserError(f"{path}: invalid YAML: the file contains invalid characters") from error
+        raise UserError(f"{path}:{error.problem_mark.line + 1}: invalid YAML: {problem}") from error
+    if not all(str(key).isascii() for key_path in settings.lines for key in key_path):
+        _raise_for_syntax(path, content)
+    return settings
+
+
+def _raise_for_syntax(path: Path, content: bytes) -> None:
+    from coterie_protocols.workflow.syntax.yaml_errors import find_syntax_problem  # lazy: most files are valid
+
+    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    if problem := find_syntax_problem(content.decode("utf-16", "replace") if is_wide else content):
+        raise UserError(f"{path}:{problem.position.line}:{problem.position.column}: {problem.message}")
 
 
 def _parse_settings(path: Path, loader: yaml.SafeLoader) -> SettingsFile:

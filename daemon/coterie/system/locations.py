@@ -16,6 +16,7 @@ SYSTEM_CONFIG = Path("/etc/coterie/coterie.yaml")
 SOCKET_NAME = "control.sock"
 IDENTITY_FILE = "identity.key"
 MEMBERSHIP_FILE = "founding.cbor"
+TESTNET_NAME = "testnet"
 JOB_SOCKET_VARIABLE = "COTERIE_JOB_SOCKET"
 """The path at which a job can submit worker tasks. Every job has the variable, even if the socket does not exist."""
 JOB_TOKEN_VARIABLE = "COTERIE_JOB_TOKEN"

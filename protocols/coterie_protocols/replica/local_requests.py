@@ -304,7 +304,7 @@ def _check(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable
     if not is_allowed:
         raise NotAllowed(f"this machine does not have the {role} role", MISSING_ROLE_HINT)
     if isinstance(op, Cancel) and state.run(op.run) is None:
-        raise NotFound(f"no run {op.run}", "see: coterie workflow list")
+        raise NotFound(f"no run {op.run}", "see: coterie list")
     if isinstance(op, Unregister) and op.name not in state.registrations:
         raise NotFound(f"no workflow {op.name!r} is registered", "see: coterie workflow registered")
     _require_ownership(op, me, state, get_name)

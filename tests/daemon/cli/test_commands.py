@@ -283,7 +283,7 @@ def test_watch_exits_with_the_result_of_the_run(cli: Cli, fake_daemon: FakeDaemo
         "build: failure on alpha after 3.2 s: exit code 3",
         f"{RUN}: failure after 3.2 s",
     ]
-    assert "coterie workflow logs" in result.err
+    assert "coterie logs" in result.err
 
 
 @pytest.mark.parametrize("command", ["status", "watch", "explain"])

@@ -214,11 +214,11 @@ def test_the_list_fits_80_columns(capsys: pytest.CaptureFixture[str], monkeypatc
 
 
 def test_a_wrapped_hint_keeps_its_command_on_one_line() -> None:
-    hint = "hint: rerun the jobs that failed: coterie workflow run --resume 12; or see `coterie workflow list`"
+    hint = "hint: rerun the jobs that failed: coterie run --resume 12; or see `coterie list`"
     assert wrap_message(hint, 44).split("\n") == [
         "hint: rerun the jobs that failed:",
-        "  coterie workflow run --resume 12; or see",
-        "  `coterie workflow list`",
+        "  coterie run --resume 12; or see",
+        "  `coterie list`",
     ]
 
 

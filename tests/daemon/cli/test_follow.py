@@ -165,6 +165,6 @@ def test_ctrl_c_detaches_without_cancelling_the_run(fake_daemon: FakeDaemon, tmp
                 process.kill()
     assert first == "build: running on alpha\n"
     assert process.returncode == 130, stderr
-    assert "coterie workflow watch abc" in stderr
-    assert "coterie workflow cancel abc" in stderr
+    assert "coterie watch abc" in stderr
+    assert "coterie cancel abc" in stderr
     assert fake_daemon.cancelled == []

@@ -61,7 +61,7 @@ def test_shows_steps_with_their_output_and_input_requests() -> None:
     assert lines[2].endswith("attempt 2")
     assert lines[3] == "│   └── row 7"
     assert lines[4].endswith("Release? (ok, count, where)")
-    assert lines[5] == f"│   └── coterie workflow answer {EX[:16]} approve"
+    assert lines[5] == f"│   └── coterie answer {EX[:16]} approve"
     assert lines[6].endswith("failed        3.2 s  bad")
     assert lines[7] == "└── … 4 more"
     assert not any("workflow answer" in line for line in render_lines(view, steps, show_answer_command=False))

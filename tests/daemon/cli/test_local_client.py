@@ -111,7 +111,7 @@ def test_inspects_a_stored_run_without_a_daemon(local_cli: Cli, tmp_path: Path) 
     name = listed.lines[1].split()[0]
     result = local_cli("status", name)
     assert (result.code, "Process completed with exit code 3" in result.out) == (0, True)
-    assert result.lines[-1] == f"rerun: coterie workflow run --resume {name}"
+    assert result.lines[-1] == f"rerun: coterie run --resume {name}"
     assert "hello" in local_cli("logs", "last", "build").lines
     assert local_cli("summary", "last").out == "# build\n\n# Built\n\n"
     assert local_cli("watch", "last").code == 1
@@ -130,7 +130,7 @@ def test_inspects_a_stored_execution(local_cli: Cli, tmp_path: Path) -> None:
     assert local_cli("run", write_file(tmp_path, "etl.yaml", ETL)).code == 1
     assert local_cli("list").lines[1].split()[1:5] == ["local", "✗", "failed", "etl"]
     assert "fetching" in local_cli("logs", "last", "fetch").lines
-    assert "coterie workflow run --resume" in local_cli("status", "last").err
+    assert "coterie run --resume" in local_cli("status", "last").err
     assert "exit code 4" in local_cli("explain", "last").out
 
 
@@ -146,7 +146,7 @@ def test_an_execution_that_was_interrupted_is_paused(local_cli: Cli, tmp_path: P
     result = local_cli("status", "last")
     assert "0 of 2 steps" in result.out
     assert [line.split()[:3] for line in result.lines[-2:]] == [["fetch", "·", "pending"], ["load", "·", "pending"]]
-    assert "coterie workflow run --resume" in result.err
+    assert "coterie run --resume" in result.err
 
 
 def test_commands_fail_without_a_daemon_or_local_runs(local_cli: Cli) -> None:

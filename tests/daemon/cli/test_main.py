@@ -13,7 +13,6 @@ import pytest
 from coterie.cli.command_aliases import ADVICE, ADVICE_WITH_ARGUMENT, ALIASES, resolve_alias
 from coterie.cli.lazy import LazyGroup
 from coterie.cli.main import coterie, main, run_command
-from coterie.cli.root_group import RARE
 from coterie.cli.workflow.group import workflow
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 
@@ -104,14 +103,20 @@ def test_hints_name_only_valid_command_lines(hint: str) -> None:
         assert unexpected == [], line
 
 
-def test_rare_commands_are_listed_last_and_completed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_help_fits_on_a_screen_and_starts_with_the_first_steps(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         main(["--help"])
-    described, _, rest = capsys.readouterr().out.partition("Rarely needed")
-    assert coterie.entries.keys() - set(re.findall(r"^  (\S+)", described, re.MULTILINE)) == set(RARE)
-    assert not {"testnet", "clock"} & set(RARE)
-    assert set(RARE) <= set(re.findall(r"[\w-]+", rest))
-    assert set(RARE) <= {item.value for item in coterie.shell_complete(click.Context(coterie), "")}
+    text = capsys.readouterr().out
+    assert len(text.splitlines()) <= 45
+    assert re.findall(r"^(.+):$", text, re.MULTILINE)[0] == "First steps"
+    assert {"exec", "explain"} <= set(re.findall(r"^  (\S+)", text, re.MULTILINE))
+
+
+def test_all_commands_are_listed_on_request_and_completed(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        main(["help", "--all"])
+    assert coterie.entries.keys() <= set(re.findall(r"^  (\S+)", capsys.readouterr().out, re.MULTILINE))
+    assert coterie.entries.keys() <= {item.value for item in coterie.shell_complete(click.Context(coterie), "")}
 
 
 def test_directory_named_list_can_be_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -131,7 +131,7 @@ def test_rejects_invalid_answers(
 
 def test_answering_the_wrong_step_names_the_waiting_step(cli: Cli, api: FakeExecutionApi) -> None:
     api.executions[EX] = make_execution_document("running", asks=[INPUT_REQUEST])
-    assert f"coterie workflow answer {SHORT} approve" in cli("workflow", "answer", EX, "fetch").err
+    assert f"coterie answer {SHORT} approve" in cli("workflow", "answer", EX, "fetch").err
 
 
 def test_an_answer_from_a_file(cli: Cli, api: FakeExecutionApi, tmp_path: Path) -> None:

@@ -85,8 +85,8 @@ def test_an_execution_with_its_steps(cli: Cli, api: FakeExecutionApi, name: str)
     assert lines[2].strip() == "process failed: no such table"
     assert lines[5].split() == ["fetch", "✓", "completed", "process", "3.2", "s"]
     assert lines[6].split() == ["process", "✗", "failed", "shell", "3", "3.2", "s", "no", "such", "table"]
-    assert f"coterie workflow explain {SHORT}" in result.err
-    assert f"coterie workflow retry {SHORT}" in result.err
+    assert f"coterie explain {SHORT}" in result.err
+    assert f"coterie retry {SHORT}" in result.err
 
 
 def test_status_shows_input_requests_and_how_to_answer(cli: Cli, api: FakeExecutionApi) -> None:
@@ -101,7 +101,7 @@ def test_status_shows_input_requests_and_how_to_answer(cli: Cli, api: FakeExecut
     )
     result = cli("workflow", "status", EX)
     assert "? approve is waiting for input: Release? (ok, count, where), until" in result.out
-    assert f"to answer: coterie workflow answer {SHORT} approve" in result.out
+    assert f"to answer: coterie answer {SHORT} approve" in result.out
     assert "by ada" in result.out
     assert f"rerun of {EX_2}, key nightly" in result.out
     assert "  total  3\n  where  s3\n" in result.out
@@ -132,7 +132,7 @@ def test_runs_take_precedence_and_unknown_prefixes_are_not_found(cli: Cli, api: 
 )
 def test_status_names_the_next_command(cli: Cli, api: FakeExecutionApi, status: str, verb: str) -> None:
     api.executions[EX] = make_execution_document(status)
-    assert f"coterie workflow {verb} {SHORT}" in cli("workflow", "status", EX).err
+    assert f"coterie {verb} {SHORT}" in cli("workflow", "status", EX).err
 
 
 def test_cancel_waits_and_suggests_retry(cli: Cli, api: FakeExecutionApi) -> None:
@@ -140,7 +140,7 @@ def test_cancel_waits_and_suggests_retry(cli: Cli, api: FakeExecutionApi) -> Non
     api.executions[EX] = make_execution_document("running")
     result = cli("workflow", "cancel", "@last", "--reason", "wrong input")
     assert (result.code, result.out) == (0, f"{EX}\n")
-    assert f"coterie workflow retry {SHORT}" in result.err
+    assert f"coterie retry {SHORT}" in result.err
     assert api.commands == [(f"/v1/executions/{EX}/cancel", {"reason": "wrong input"})]
     api.runs = [make_run_document([make_job_document("build")])]
     assert cli("workflow", "cancel", RUN, "--json").json()["status"] == "cancelled"
@@ -172,7 +172,7 @@ def test_watch_prints_each_transition_and_the_result(cli: Cli, api: FakeExecutio
     assert lines[3].endswith(": connection refused")
     assert lines[4:] == [
         "process: running (attempt 2)",
-        f"approve: waiting for input: Release? (ok, count, where); to answer: coterie workflow answer {SHORT} approve",
+        f"approve: waiting for input: Release? (ok, count, where); to answer: coterie answer {SHORT} approve",
         "process: failed (attempt 2) after 3.2 s: gone",
         f"{EX}: failed after 3.2 s, 2 steps: process failed",
     ]
@@ -227,8 +227,8 @@ def test_ctrl_c_detaches_without_cancelling_the_execution(api: FakeExecutionApi,
                 process.kill()
     assert first == "fetch: running\n"
     assert process.returncode == 130, stderr
-    assert f"coterie workflow watch {SHORT}" in stderr
-    assert f"coterie workflow cancel {SHORT}" in stderr
+    assert f"coterie watch {SHORT}" in stderr
+    assert f"coterie cancel {SHORT}" in stderr
     assert api.commands == []
 
 

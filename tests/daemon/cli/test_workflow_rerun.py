@@ -25,7 +25,7 @@ from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_
 def test_rerun_sends_the_request(cli: Cli, fake_daemon: FakeDaemon, options: list[str], request_: RerunRequest) -> None:
     result = cli("workflow", "rerun", "abc", *options)
     assert (result.code, result.out) == (0, f"{RUN_2}\n")
-    assert f"attempt 2; to watch it: coterie workflow watch {RUN_2[:12]}" in result.err
+    assert f"attempt 2; to watch it: coterie watch {RUN_2[:12]}" in result.err
     assert fake_daemon.reruns == [(RUN, request_)]
 
 
@@ -64,7 +64,7 @@ def test_cancel_reports_a_run_that_already_finished(cli: Cli, fake_daemon: FakeD
     result = cli("workflow", "cancel", "abc")
     assert (result.code, result.out, fake_daemon.cancelled) == (0, f"{RUN}\n", [])
     assert "nothing to cancel: it finished" in result.err
-    assert f"({status}); to rerun: coterie workflow rerun {RUN[:12]}" in result.err
+    assert f"({status}); to rerun: coterie rerun {RUN[:12]}" in result.err
     fake_daemon.run_views[RUN] = make_run_view(status="running")
     assert "cancelled ci.yml; to watch it stop" in cli("workflow", "cancel", "abc").err
     assert fake_daemon.cancelled == [(RUN, "")]

@@ -83,7 +83,7 @@ def test_failed_execution_is_explained_and_can_be_resumed(cli: Cli, workflow_fil
     failed = cli("workflow", "run", str(workflow_file), "--input", "count=3")
     assert failed.code == 1
     assert "✗ failed  check" in failed.lines
-    assert "coterie workflow run --resume ex-" in failed.err
+    assert "coterie run --resume ex-" in failed.err
     (workflow_file.parent / "go").touch()
     workflow_file.write_text(FILE.replace("Sure?", "Really?"))
     needs_input = cli("workflow", "run", str(workflow_file), "--resume", "last")
@@ -165,7 +165,7 @@ def test_ctrl_c_stops_the_execution_and_suggests_resume(tmp_path: Path) -> None:
         finally:
             process.kill()
     assert process.returncode == 130, stderr
-    assert "to resume: coterie workflow run --resume ex-" in stderr
+    assert "to resume: coterie run --resume ex-" in stderr
     (tmp_path / "go").touch()
     resumed = subprocess.run(
         [*command, "--resume", "last", "--json"], capture_output=True, text=True, env=environment, timeout=WAIT_S

@@ -58,8 +58,8 @@ def test_shows_steps_of_failed_jobs_and_all_annotations(cli: Cli) -> None:
     assert "✓  Check" not in output
     assert "! lint  src/a.py:7  too long\n  ! lint\n      one\n      two\n" in output
     assert "far  steps unavailable: no peer in reach has it" in output
-    assert "coterie workflow logs abcdefghijkl build" in output
-    assert "coterie workflow summary abcdefghijkl" in output
+    assert "coterie logs abcdefghijkl build" in output
+    assert "coterie summary abcdefghijkl" in output
     assert "✓  Check" in cli("workflow", "status", RUN, "--all").out
     steps = cli("workflow", "status", RUN, "--json").json()["steps"]
     assert [[step_view["summary"] for step_view in job["steps"]] for job in steps] == [[None, ""], [""], []]

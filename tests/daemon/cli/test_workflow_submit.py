@@ -67,7 +67,7 @@ def test_converts_inputs_and_uploads_the_source_tree(cli: Cli, api: FakeExecutio
     options = [word for text in inputs for word in ("--input", text)]
     result = cli("workflow", "submit", str(etl), *options, "--key", "nightly", "--priority", "high")
     assert (result.code, result.out) == (0, f"{EX}\n")
-    assert f"coterie workflow watch {EX[:16]}" in result.err
+    assert f"coterie watch {EX[:16]}" in result.err
     body = get_submission(api)
     assert body["inputs"] == {"day": "2026-11-21", "count": 2, "fast": True, "tags": ["a"]}
     assert (body["key"], body["priority"], body["source"]) == ("nightly", 2.0, "tree-1")
@@ -182,7 +182,7 @@ def test_names_are_completed(api: FakeExecutionApi, tmp_path: Path) -> None:
             **os.environ,
             "COTERIE_SOCKET": str(path),
             "_COTERIE_COMPLETE": "bash_complete",
-            "COMP_WORDS": "coterie workflow status ex",
+            "COMP_WORDS": "coterie status ex",
             "COMP_CWORD": "3",
         }
         code = "from coterie.cli.main import coterie; coterie(prog_name='coterie')"

@@ -32,7 +32,7 @@ def test_a_run_is_rejected_when_every_eligible_machine_is_at_its_limit() -> None
         "(peer 2: 3 MiB of the per-machine disk quota of 3 MiB is used; "
         "peer 3: 2,100 tasks are queued, and the per-machine limit is 2,000)"
     )
-    assert "coterie workflow cancel" in caught.value.hint
+    assert "coterie cancel" in caught.value.hint
     assert "owner" in caught.value.hint
 
 

@@ -132,7 +132,7 @@ async def test_a_rejected_rerun_explains_why(harness: ServiceHarness, autojump_c
         run = await harness.service.submit(REQUEST)
         with pytest.raises(RunNotFinished) as unfinished:
             await harness.service.rerun(run.run, RerunRequest())
-        assert f"coterie workflow watch {run.run}" in unfinished.value.hint
+        assert f"coterie watch {run.run}" in unfinished.value.hint
         succeeded = await run_to_completion(harness, results=dict.fromkeys(RESULTS, "success"), status="success")
         with pytest.raises(NothingToRerun, match="has no failed jobs"):
             await harness.service.rerun(succeeded.run, RerunRequest(failed=True))

@@ -75,7 +75,7 @@ def life_of_a_package(one: Machine) -> None:
     one.run("systemctl is-enabled coterie && ! systemctl is-active coterie", "root")
     one.run("coterie service install", "root")
     peer_id = peer(one)
-    one.run("cd /srv/tree && coterie workflow submit ci.yml --watch", "root")
+    one.run("cd /srv/tree && coterie submit ci.yml --watch", "root")
 
     pid = one.run("systemctl show --property=MainPID coterie", "root")
     one.run("dpkg -i /srv/coterie.deb", "root")
@@ -93,7 +93,7 @@ def life_of_a_package(one: Machine) -> None:
     one.run(f"! ls {DATA} /etc/coterie /etc/systemd/system/coterie.service && ! id coterie", "root")
     one.run("dpkg -i /srv/coterie.deb && coterie restore /srv/backup.tar.gz && coterie service install", "root")
     same("the peer after a restore", peer_id, peer(one))
-    one.run("coterie workflow list | grep success && coterie doctor", "root")
+    one.run("coterie list | grep success && coterie doctor", "root")
 
 
 def service_from_a_home(one: Machine) -> None:
@@ -103,7 +103,7 @@ def service_from_a_home(one: Machine) -> None:
     one.run("/home/alice/coterie-*/bin/coterie service install", "root")
     one.run("rm -r coterie-*")
     peer(one)
-    one.run("cd /srv/tree && coterie workflow submit ci.yml --watch", "root")
+    one.run("cd /srv/tree && coterie submit ci.yml --watch", "root")
     one.run("coterie service uninstall --purge && ! ls /opt/coterie", "root")
 
 

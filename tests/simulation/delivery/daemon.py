@@ -162,7 +162,7 @@ def replace_edges(mirrors: Mapping[str, Mirror], seed: int) -> Generator[None]:
             (trio.to_thread, "run_sync", run_inline),
             (added_list, "write_file_durably", Path.write_bytes),
             (runner, "expand_task", expand_approval),
-            (dispatch, "_generate_nonce", map(str, itertools.count()).__next__),
+            (dispatch, "generate_nonce", map(str, itertools.count()).__next__),
             (submission, "_generate_placeholder_run_id", map(str, itertools.count()).__next__),
         ):
             stack.enter_context(patch.object(owner, name, replacement))

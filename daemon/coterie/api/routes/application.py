@@ -46,6 +46,7 @@ from coterie.api.services import ApiServices
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.api.uploads import Uploads
 from coterie.cluster import views
+from coterie.cluster.diagnosis.internals import ClockLogView, RankingView
 from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.interface import Daemon
 from coterie.cluster.job_view_cache import JobViewCache
@@ -54,6 +55,7 @@ from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import KeepBody, KeptRunView
 from coterie_protocols.clock.ops import SERVER_LABEL
 
+EVENTS_MAX = 1000
 RUNS_MAX = 1000
 LOG_OFFSET_MAX = 2**40
 """The offset is passed on to the job's machine. Releases before 0.4.0 crash if it exceeds their largest file size."""
@@ -157,6 +159,16 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
     async def clock() -> views.ClockView:
         """Return the heads, frontier and digest of the Merkle clock."""
         return daemon.get_clock()
+
+    @routes.get("/v1/clock/events")
+    async def clock_events(limit: Annotated[int, Query(ge=1, le=EVENTS_MAX)] = 30) -> ClockLogView:
+        """List the newest events of the Merkle clock, with their authors and parents."""
+        return daemon.get_clock_log(limit)
+
+    @routes.get("/v1/workflows/{run}/ranking")
+    async def ranking(run: str, job: str) -> RankingView:
+        """Return a job's hash, and each machine's Hamming distance to it."""
+        return daemon.get_ranking(run, job)
 
     @routes.get("/v1/workflows")
     async def runs(limit: Annotated[int, Query(ge=1, le=RUNS_MAX)] = 50) -> views.RunsView:

@@ -51,7 +51,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "incoming",
         "work",
         "unfinished",
-        "local",  # runs of `coterie workflow run`
+        "local",  # runs of `coterie run`
         "local-settings.json",
         "local-state",
         "generated-code.bin",  # written by 0.3.0, and no longer read

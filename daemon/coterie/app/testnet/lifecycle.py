@@ -15,13 +15,14 @@ from coterie.app.testnet.processes import (
 )
 from coterie.app.testnet.state import CONFIG_FILE, PeerState, TestnetState, create_state, load_state
 from coterie.client.calls.client import Client, Document
+from coterie.formats.humanize import format_count
+from coterie.system.locations import TESTNET_NAME
 from coterie_protocols.errors import TryLater, UserError
 
 BASE_TIMEOUT_S = 60.0  # for each stage; only a daemon that hangs reaches it, because an exit is noticed immediately
 PEER_TIMEOUT_S = 6.0  # each daemon imports its libraries first, and all share the CPUs
 POLL_INTERVAL_S = 0.1
 LOG_LINES = 8
-COTERIE_NAME = "testnet"
 
 # Matches config/testnet.yaml: loopback only, any free port, and a lease short enough to observe a failover.
 SETTINGS: dict[str, object] = {
@@ -97,18 +98,16 @@ def _start(state: TestnetState, overrides: dict[str, object], report: ProgressCa
     with clean_settings_environment():
         settings = load_settings(config)
     first, *others = state.peers
-    report(f"creating a coterie on {first.name}")
-    state = _launch(state, first, str(init_coterie(Path(first.dir), COTERIE_NAME).peer), config)
+    report(f"starting {format_count(len(state.peers), 'machine')} on this computer")
+    state = _launch(state, first, str(init_coterie(Path(first.dir), TESTNET_NAME).peer), config)
     _wait_ready(state.peers[:1])
     if others:
-        report(f"inviting {len(others)} more")
         invitation = {"roles": ["submit", "work"], "uses": len(others), "valid_s": 3600.0}
         token = Client(Path(first.socket)).invite(invitation)["token"]
         for peer in others:
             joined = join(Path(peer.dir), token, peer.name, settings.list_offered_labels(), settings.slots)
             state = _launch(state, peer, str(joined.peer), config)
         _wait_ready(state.peers)
-    report("waiting for the machines to converge")
     _wait_converged(state.peers)
     return state
 

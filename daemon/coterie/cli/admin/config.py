@@ -47,6 +47,8 @@ class ConfigCommand(click.Command):
         """Return the context of the subcommand, if the arguments name one."""
         if args and (command := {"set": set_, "unset": unset}.get(args[0])):
             return command.make_context(f"{info_name} {args[0]}", args[1:], parent, **extra)
+        if args and args[0] in ("get", "list", "show"):
+            args = ["--current", *args[1:]]
         return super().make_context(info_name, args, parent, **extra)
 
 

@@ -3,14 +3,14 @@
 import os
 import select
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from coterie.actions.sandbox.processes.process_calls import open_pidfd
 from coterie.app.detached_daemon import LOG_FILE, START_TIMEOUT_S, read_start_failure, start_detached
 from coterie.cli.options import get_client
-from coterie.cli.render.output import print_message
+from coterie.cli.render.output import print_message, print_success
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import StatusDocument, StoppingDocument
@@ -20,9 +20,20 @@ POLL_INTERVAL_S: Final = 0.1
 ADMISSION_TIMEOUT_S: Final = 20.0
 RESTART_TIMEOUT_S: Final = 2 * START_TIMEOUT_S
 
+Announcer = Callable[[StatusDocument], None]
 
-def start_in_background(config: Path | None, overrides: Mapping[str, object], log_file: Path | None = None) -> None:
-    """Start the daemon unless it is running."""
+
+def _announce_start(status: StatusDocument) -> None:
+    print_success(f"{status['name']} is up")
+
+
+def start_in_background(
+    config: Path | None,
+    overrides: Mapping[str, object],
+    log_file: Path | None = None,
+    announce: Announcer = _announce_start,
+) -> None:
+    """Start the daemon unless it is running. Call `announce` once it is a member."""
     from coterie.settings.settings import load_settings
 
     settings = load_settings(config, overrides)
@@ -35,23 +46,26 @@ def start_in_background(config: Path | None, overrides: Mapping[str, object], lo
     log_file = (log_file or settings.data_dir / LOG_FILE).absolute()
     start_offset = os.path.getsize(log_file) if os.path.exists(log_file) else 0
     pid = start_detached(list(_format_options({"config": config, **overrides})), log_file)
-    print_message(f"started the daemon as process {pid}; its log is {log_file}")
     try:
-        report_start(client, pid)
+        report_start(client, pid, announce)
     except UserError:  # it has exited, for example because its invitation was rejected
         raise read_start_failure(log_file, start_offset) from None
+    print_message(f"started the daemon as process {pid}; its log is {log_file}")
     print_message("to stop it: coterie down; to start it at boot: coterie service install --user")
 
 
-def report_start(client: Client, pid: int) -> None:
+def report_start(client: Client, pid: int, announce: Announcer = lambda _: None) -> None:
     """Warn if a daemon that has just started is not admitted, or has a weaker sandbox. Raise UserError if it exits.
 
     A daemon probes the sandbox only after its admission, so this waits for that.
     """
     try:
-        _warn_about_isolation(_wait_for_status(client, pid, ADMISSION_TIMEOUT_S))
+        status = _wait_for_status(client, pid, ADMISSION_TIMEOUT_S)
     except TryLater as error:  # the daemon keeps trying to reach a member
         print_message(f"warning: {error.message}\nhint: {error.hint}")
+    else:
+        announce(status)
+        _warn_about_isolation(status)
 
 
 def _warn_about_isolation(status: StatusDocument) -> None:

@@ -1,10 +1,12 @@
 """`coterie doctor`."""
 
+import sys
 from pathlib import Path
 
 import click
 
 from coterie.cli.options import config_option, daemon_options
+from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import colorize, print_json, print_text, wrap_to_terminal
 
 LEVEL_SYMBOLS = {"ok": ("✓", "green"), "warn": ("!", "yellow"), "fail": ("✗", "red")}
@@ -30,6 +32,9 @@ def doctor(
     if as_json:
         print_json({"schema": "coterie.doctor/1", "checks": [check.as_document() for check in checks]})
     else:
+        if sys.stdout.isatty():
+            problems = sum(check.level != "ok" for check in checks)
+            print_text(colorize(f"found {format_count(problems, 'problem')}" if problems else "all is well", "bold"))
         labels = [check.name.replace("members", "machines") for check in checks]  # programs rely on the JSON names
         width = max(map(len, labels))
         for check, label in zip(checks, labels, strict=True):

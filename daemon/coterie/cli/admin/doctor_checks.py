@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from coterie.cli.admin.doctor_machine import (
+    JOIN_HINT,
     Check,
     check_data_dir,
     check_job_isolation,
@@ -31,7 +32,7 @@ from coterie.settings.policy_setting import PolicyConfig
 from coterie.settings.settings import Settings, load_settings
 from coterie.settings.settings_file import read_network_key
 from coterie.settings.suspicious_values import find_suspicious_values
-from coterie.system.locations import get_default_data_dir
+from coterie.system.locations import get_default_data_dir, may_exist
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
 
@@ -58,6 +59,8 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
     failed = next((check for check in data_checks if check.level == "fail"), None)
     if failed and status is None and daemon.level == "warn":  # starting the daemon would fail too
         daemon = replace(daemon, fix=f"first fix the failed check: {failed.name}")
+    elif status is None and daemon.level == "warn" and not socket and not any(map(may_exist, (directory, client.path))):
+        daemon = Check("daemon", "ok", f"not set up yet; next: {JOIN_HINT}")
     return [
         settings_check,
         *data_checks,

@@ -19,11 +19,11 @@ from coterie.system.disk import LOST_STORE_HINT, format_no_space_hint, is_writab
 from coterie_protocols.errors import UserError
 
 FSYNC_SAMPLES = 20
-FSYNC_WARN_MS = 5.0
+FSYNC_WARN_MS = 50.0
 FREE_WARN_BYTES = 2 * 1024**3
 FREE_FAIL_BYTES = 100 * 1024**2
 JOURNAL_FILE, REMOVAL_FILE = "engine.db", "removal.txt"
-JOIN_HINT = "coterie init, or coterie join TOKEN"
+JOIN_HINT = "coterie up -d, or coterie join -d TOKEN"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ def check_data_dir(data_dir: Path, running: bool) -> Iterator[Check]:
         if data_dir.is_dir():
             yield from _check_data_files(data_dir, running)
         else:
-            yield Check("data directory", "warn", f"{data_dir} does not exist", JOIN_HINT)
+            yield Check("data directory", "ok", f"{data_dir} does not exist yet")
         yield from _check_disk(data_dir)
     elif running:  # This user can use the daemon but cannot access its files.
         yield Check("data directory", "ok", f"{data_dir} (not accessible to this user)")

@@ -59,7 +59,7 @@ def check(context: click.Context, /, as_json: bool, config: Path | None, **optio
     """Show which jobs in FILE this machine's policy allows or denies, and why.
 
     Exits with 1 if any job is denied. Reads the settings and does not need a daemon. To see whether any machine has a
-    job's labels, use `coterie workflow explain` on a run.
+    job's labels, use `coterie explain` on a run.
     """
     from coterie.cli.admin.policy_check import check_workflow_file
     from coterie.settings.settings import load_settings

@@ -8,7 +8,7 @@ import click
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import WorkflowPath, json_option, resolve_workflow_path, single_option
 from coterie.cli.render.formatting import shorten_digest, shorten_peer_id
-from coterie.cli.render.output import colorize, print_json, print_message, print_table
+from coterie.cli.render.output import colorize, print_json, print_message, print_success, print_table
 from coterie.client.calls.client import Document
 
 PEERS_MAX = 64
@@ -52,6 +52,7 @@ def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lea
     started = lifecycle.start(
         directory or state.get_default_dir(), peers, _build_overrides(slots, lease_s), print_message
     )
+    print_success("the testnet is up")
     _print_testnet(lifecycle.describe(started), as_json)
     first = started.peers[0]
     report_start(Client(Path(first.socket)), first.pid)
@@ -88,7 +89,7 @@ def down(as_json: bool, directory: Path | None) -> None:
             {"schema": "coterie.testnet-down/1", "dir": str(stopped.dir), "stopped": names, "killed": list(killed)}
         )
         return
-    print_message(f"stopped {len(stopped.peers)} machines in {stopped.dir}")
+    print_success(f"stopped {len(stopped.peers)} machines in {stopped.dir}")
     if killed:
         print_message(f"{colorize('warning:', 'yellow')} killed after failing to stop: {', '.join(killed)}")
 

@@ -10,7 +10,7 @@ import click
 
 from coterie.actions.sandbox.processes.process_calls import open_pidfd
 from coterie.cli.options import config_option, daemon_options, data_dir_option, format_location_options, get_client
-from coterie.cli.render.output import print_json, print_message
+from coterie.cli.render.output import print_json, print_message, print_success
 from coterie.formats.documents import StoppingDocument
 from coterie.system.disk import DISK_FULL_HINT
 from coterie.system.exception_groups import find_reportable_error
@@ -112,7 +112,7 @@ def restart(socket: Path | None, as_json: bool) -> None:
     if as_json:
         print_json(status)
     else:
-        print_message("restarted")
+        print_success("restarted the daemon")
 
 
 @click.command("down", epilog="Example:  coterie down")
@@ -129,7 +129,7 @@ def down(socket: Path | None, as_json: bool) -> None:
     if as_json:
         print_json(document)
     else:
-        print_message("stopped")
+        print_success("stopped the daemon")
 
 
 def _wait_for_exit(pid: int) -> None:

@@ -6,25 +6,40 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
-from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, map_peer_names, shorten_digest
+from coterie.cli.render.event_graph import EventGraph
+from coterie.cli.render.formatting import (
+    PARTIAL_HISTORY,
+    format_clock_time,
+    format_count,
+    map_peer_names,
+    shorten_digest,
+)
 from coterie.cli.render.output import colorize, print_fields, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import flatten_line
-from coterie.formats.documents import ClockDocument, VerifyDocument
+from coterie.client.calls.client import Client
+from coterie.formats.documents import ClockDocument, ClockLogDocument, VerifyDocument
 from coterie.formats.humanize import format_binary_size
 
 VERIFY_TIMEOUT_S = 1800.0  # verifies every stored event
 EXIT_DAMAGED = 1
+EVENT_CHARS_SHOWN = 6
+"""They are taken from the end, because all CIDs start alike."""
 
 
 @click.command("clock", epilog="Example:  coterie clock --json | jq -r .digest")
 @daemon_options
-def clock(socket: Path | None, as_json: bool) -> None:
+@click.option("--log", "shows_log", is_flag=True, help="Show the newest events as a graph, with authors and parents.")
+@click.option("-n", "--limit", default=30, show_default=True, type=click.IntRange(1), help="Events for --log.")
+def clock(socket: Path | None, as_json: bool, shows_log: bool, limit: int) -> None:
     """Show this machine's Merkle clock: heads, frontier, digest and event count.
 
     Two machines with the same digest have identical state. Digests can differ while one still has older runs, as is
     usual in a machine's first week.
     """
     client = get_client(socket)
+    if shows_log:
+        _print_log(client, limit, as_json)
+        return
     document = client.clock()
     if as_json:
         print_json(document)
@@ -43,6 +58,27 @@ def clock(socket: Path | None, as_json: bool) -> None:
     rows = [[names.get(author, author), str(seq), cid] for author, (seq, cid) in sorted(document["frontier"].items())]
     print()
     print_table(["author", "seq", "last event"], rows)
+
+
+def _print_log(client: Client, limit: int, as_json: bool) -> None:
+    document: ClockLogDocument = client.get("/v1/clock/events", limit=limit)
+    if as_json:
+        print_json(document)
+        return
+    names = map_peer_names(client.members())
+    graph = EventGraph()
+    rows = [
+        [
+            graph.draw(event["cid"], event["parents"]),
+            colorize(event["cid"][-EVENT_CHARS_SHOWN:], "yellow"),
+            " ".join(parent[-EVENT_CHARS_SHOWN:] for parent in event["parents"]),
+            format_clock_time(event["at"]),
+            names.get(event["author"], event["author"]),
+            ", ".join(event["ops"]) or "merge",
+        ]
+        for event in document["events"]
+    ]
+    print_table(["", "event", "parents", "time", "author", "records"], rows)
 
 
 def format_history(clock: ClockDocument) -> str:

@@ -1,19 +1,27 @@
 """`coterie init`, `coterie join` and `coterie peer renew`: make this machine a member."""
 
 import sys
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from coterie.cli.options import AdvisedCommand, config_option, data_dir_option, format_location_options, json_option
-from coterie.cli.render.output import print_error, print_json, print_message
+from coterie.cli.render.output import (
+    print_error,
+    print_for_scripts,
+    print_json,
+    print_message,
+    print_success,
+)
 from coterie.system.locations import get_default_data_dir
 from coterie.system.owner_activity import is_portable, list_batteries
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.app.init_and_join import MembershipRecord
+    from coterie.formats.documents import StatusDocument
     from coterie.settings.settings import Settings
 
 DEFAULT_NAME: Final = "home"
@@ -64,7 +72,18 @@ def create_coterie(
         membership, recovery_key = init_coterie_with_recovery_key(directory, name, start_over=start_over)
     else:
         membership = init_coterie(directory, name, start_over=start_over)
-    print_membership(membership, directory, as_json, "created", settings, recovery_key)
+    _print_membership(membership, directory, as_json, recovery_key)
+    if as_json:
+        return
+    print_success(f"created the coterie {membership.coterie_name}, with this machine as its admin")
+    if recovery_key:
+        print_recovery_key_advice()
+        print_message(f"\n{RECOVERY_KEY_LABEL}{recovery_key}\n")
+    else:
+        print_message(
+            "once the daemon is running, create a recovery key in case all admins are lost: coterie recovery new"
+        )
+    _print_advice(membership, settings)
 
 
 def _try_load_settings(config: Path | None) -> "Settings | None":
@@ -83,15 +102,8 @@ def _try_load_settings(config: Path | None) -> "Settings | None":
         return None
 
 
-def print_membership(
-    membership: "MembershipRecord",
-    data_dir: Path,
-    as_json: bool,
-    verb: str,
-    settings: "Settings | None",
-    recovery_key: str = "",
-) -> None:
-    """Print the result of `init` or `join`, and how the daemon will use the network."""
+def _print_membership(membership: "MembershipRecord", data_dir: Path, as_json: bool, recovery_key: str = "") -> None:
+    """Print the result of `init` or `join` for scripts."""
     if as_json:
         print_json(
             {
@@ -105,20 +117,32 @@ def print_membership(
             }
         )
         return
-    print(membership.peer)
-    coterie = f"{membership.coterie_name or 'a coterie'} ({membership.coterie})"
-    print_message(f"{verb} {coterie}; roles: {', '.join(membership.roles)}; data directory: {data_dir}")
+    print_for_scripts(membership.peer)
+
+
+def _announce_invitation(membership: "MembershipRecord") -> None:
+    coterie = membership.coterie_name or "a coterie"
+    if membership.is_admitted:
+        print_success(f"joined {coterie}")
+    else:
+        print_success(f"invited to {coterie}; this machine joins when its daemon reaches another one")
+
+
+def _announce_join(socket: Path, status: "StatusDocument") -> None:
+    from coterie.client.calls.client import Client
+    from coterie.formats.humanize import format_names
+
+    others = [member["name"] for member in Client(socket).members()["members"][1:] if member["connected"]]
+    connections = f", and connected to {format_names(others)}" if others else ""
+    print_success(f"joined {status['coterie_name']} as {status['name']}{connections}")
+
+
+def _print_advice(membership: "MembershipRecord", settings: "Settings | None") -> None:
+    """Say how the daemon uses the network, and what to do next."""
     if settings is not None:
         print_network_exposure(settings, file=click.get_current_context().params["config"])
     if settings is not None and not settings.pause.on_battery and list_batteries():
         print_message("to take no jobs while this machine is on battery: coterie config set pause.on_battery true")
-    if recovery_key:
-        print_recovery_key_advice()
-        print_message(f"\n{RECOVERY_KEY_LABEL}{recovery_key}\n")
-    elif verb == "created":
-        print_message(
-            "once the daemon is running, create a recovery key in case all admins are lost: coterie recovery new"
-        )
     if membership.used_recovery_key:
         print_message(
             "that recovery key is now used up; once the daemon is running, create another: coterie recovery new"
@@ -177,18 +201,22 @@ def join(
     joined = init_and_join.join(
         settings.data_dir, text, settings.explicit_name, labels, settings.slots, start_over=replace
     )
-    if replace and not as_json:
+    _print_membership(joined, settings.data_dir, as_json)
+    if detach:
+        from coterie.cli.admin.detach import start_in_background
+
+        start_in_background(config, overrides, announce=partial(_announce_join, settings.socket))
+    if as_json:
+        return
+    if not detach:
+        _announce_invitation(joined)
+    if replace:
         print_message(
             "this machine has a new key; if `coterie peer list` still shows its old one, which may be a voter, "
             "run as an admin: coterie peer remove NAME"
         )
-    print_membership(joined, settings.data_dir, as_json, "joined" if joined.is_admitted else "invited to", settings)
-    if detach:
-        from coterie.cli.admin.detach import start_in_background
-
-        start_in_background(config, overrides)
-    if not as_json:
-        _advise_new_member(joined, settings, is_running=detach)
+    _print_advice(joined, settings)
+    _advise_new_member(joined, settings, is_running=detach)
 
 
 def _advise_new_member(joined: "MembershipRecord", settings: "Settings", *, is_running: bool) -> None:
@@ -228,7 +256,10 @@ def renew(as_json: bool, token: tuple[str, ...], config: Path | None, data_dir: 
     renewed = key_rotation.renew_key(
         settings.data_dir, text, settings.explicit_name, settings.list_offered_labels(), settings.slots
     )
-    print_membership(renewed, settings.data_dir, as_json, "invited to", settings)
+    _print_membership(renewed, settings.data_dir, as_json)
+    if not as_json:
+        _announce_invitation(renewed)
+        _print_advice(renewed, settings)
 
 
 def read_token() -> str:

@@ -11,17 +11,18 @@ import click
 from coterie.cli.cluster.hand_over import hand_over, print_lost_files, warn_about_states
 from coterie.cli.cluster.servers import offer_servers_as_voters
 from coterie.cli.options import Command, daemon_options, get_client, text_argument
-from coterie.cli.render.formatting import format_count
+from coterie.cli.render.formatting import format_count, map_peer_names
 from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie.cli.runs.targets import resolve_run_number
 from coterie.client.calls.connection import OptionalRoute
-from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.errors import NotFound, TryLater, UserError, suggest_names
 
 if TYPE_CHECKING:
     from coterie.formats.documents import (
         HeirDocument,
         LeavingDocument,
+        MembersDocument,
         RemovalDocument,
         ReplacementDocument,
         RolesDocument,
@@ -54,6 +55,8 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
     """
     client = get_client(socket)
     since = resolve_run_number(client, since)
+    if not yes and sys.stdin.isatty():
+        _require_known(client.members(), name)
     if not hands_over:
         warn_about_states(client, name)
     confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
@@ -79,6 +82,8 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     """
     client = get_client(socket)
     since = resolve_run_number(client, since)
+    if not yes and sys.stdin.isatty():
+        _require_known(client.members(), name)
     warn_about_states(client, name)
     confirm(f"Remove {name} and invite a replacement?", yes)
     document: ReplacementDocument = client.post(
@@ -97,6 +102,13 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
         print_message(f"an invitation cannot grant all its roles; once the machine has joined, run here: {command}")
     _warn_outdated_members(removal)
     _print_exposed_secrets(removal, print_message)
+
+
+def _require_known(members: "MembersDocument", name: str) -> None:
+    """Catch a typo before asking for confirmation. The daemon decides which machine is meant."""
+    names = map_peer_names(members)
+    if name not in names.values() and not any(peer.endswith(name.removeprefix("…")) for peer in names):
+        raise NotFound(f"machine {name!r} not found", suggest_names(name, list(names.values())))
 
 
 def _print_exposed_secrets(

@@ -10,6 +10,7 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import format_age, format_count, format_duration, map_peer_names, shorten_peer_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text, wrap_to_terminal
+from coterie.client.calls.client import Client
 from coterie.formats.documents import (
     BootstrapReportDocument,
     DhtReportDocument,
@@ -197,7 +198,7 @@ def run(socket: Path | None, as_json: bool) -> int:
     if as_json:
         print_json(document)
     elif attempts:
-        _print_attempts(attempts)
+        _print_attempts(get_client(socket), attempts)
         print_message(f"reached {format_count(len(reached), 'peer')}")
     else:
         print_message("no peers are missing, or no discovery method is available; see `coterie network status`")
@@ -212,18 +213,18 @@ def history(socket: Path | None, as_json: bool) -> None:
     if as_json:
         print_json(document)
     elif document["tries"]:
-        _print_attempts(document["tries"])
+        _print_attempts(get_client(socket), document["tries"])
     else:
         print_message("no attempts yet: no peers were missing, or no discovery method is available")
 
 
-def _print_attempts(attempts: Sequence[TryDocument]) -> None:
-    print_table(
-        ["when", "method", "peer", "duration", "outcome", "address"], [_format_row(attempt) for attempt in attempts]
-    )
+def _print_attempts(client: Client, attempts: Sequence[TryDocument]) -> None:
+    names = map_peer_names(client.members())
+    rows = [_format_row(attempt, names) for attempt in attempts]
+    print_table(["when", "method", "peer", "duration", "outcome", "address"], rows)
 
 
-def _format_row(attempt: TryDocument) -> list[str]:
+def _format_row(attempt: TryDocument, names: Mapping[str, str]) -> list[str]:
     outcome = colorize(attempt["outcome"], OUTCOME_COLORS.get(attempt["outcome"], "dim"))
     address, reason = (attempt["address"] or "").partition("/p2p/")[0], attempt["reason"]
     reason_has_host = (
@@ -232,7 +233,7 @@ def _format_row(attempt: TryDocument) -> list[str]:
     return [
         format_age(attempt["at"]),
         attempt["method"],
-        shorten_peer_id(attempt["peer"]),
+        names.get(attempt["peer"] or "") or shorten_peer_id(attempt["peer"]),
         format_duration(attempt["duration_s"]),
         outcome,
         reason if reason_has_host else ": ".join(filter(None, [address, reason])),

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.cluster.peer import MEMBER_STATE_COLORS, format_member_state
+from coterie.cli.cluster.member_tables import MEMBER_STATE_COLORS, format_member_state
 from coterie.cli.cluster.top_document import (
     RUNS_MAX,
     TopDocument,

@@ -13,7 +13,7 @@ from time import monotonic
 from rich.console import Console, Group, RenderableType
 from rich.text import Text
 
-from coterie.cli.cluster.peer import MEMBER_STATE_LABELS
+from coterie.cli.cluster.member_tables import MEMBER_STATE_LABELS
 from coterie.cli.cluster.top_document import (
     ACTIVE_STATUSES,
     ONLINE_STATES,

@@ -19,7 +19,15 @@ from coterie.cli.forge.patterns import (
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
-from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table, print_text
+from coterie.cli.render.output import (
+    colorize,
+    print_json,
+    print_message,
+    print_outcome,
+    print_raw,
+    print_table,
+    print_text,
+)
 from coterie.cli.runs.recorded_names import refresh_recorded_names
 from coterie.client.calls.client import GIT_TIMEOUT_S, Client
 from coterie.client.calls.connection import Body
@@ -130,7 +138,7 @@ def add(
     if as_json:
         print_json(document)
         return
-    print_raw(document["repository"])
+    print_outcome(document["repository"], f"added {document['repository']}")
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; the next push starts its workflows")
     if not document.get("runs_all_workflows", True):
         print_message(
@@ -245,7 +253,7 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
     if as_json:
         print_json(document)
         return
-    print_raw(document["repository"])
+    print_outcome(document["repository"], f"watching {document['repository']}")
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; see `coterie workflow registered`")
     _print_warnings(client, document)
 

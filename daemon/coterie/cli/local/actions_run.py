@@ -219,7 +219,7 @@ def run_request(
                 is_quiet = as_json or options["quiet"]
                 status, interrupted = debug_local_run(prepared, run, reporter, options["jobs_max"], rules, is_quiet)
     except KeyboardInterrupt:
-        print_message(f"killed; completed jobs are saved; to resume: coterie workflow run --resume {run.id}")
+        print_message(f"killed; completed jobs are saved; to resume: coterie run --resume {run.id}")
         return EXIT_INTERRUPTED
     finally:
         write_run_metadata(run.directory, run.id, ended=True)
@@ -235,9 +235,9 @@ def run_request(
             print_failures(reporter.failed)
         print_summary(run.jobs, run.attempt, status, time.monotonic() - started_at, only_failures)
         if run.is_debugged:
-            print_message(f"the run was debugged; to run all jobs again: coterie workflow run --resume {run.id}")
+            print_message(f"the run was debugged; to run all jobs again: coterie run --resume {run.id}")
         elif status != "success":
-            print_message(f"to rerun the unsuccessful jobs: coterie workflow run --resume {run.id}")
+            print_message(f"to rerun the unsuccessful jobs: coterie run --resume {run.id}")
     return EXIT_INTERRUPTED if interrupted else 0 if status == "success" else EXIT_FAILED
 
 

@@ -77,7 +77,7 @@ def _run(directory: Path, store: Path | None, begin: StartExecution, answers: An
     def on_ask(ask: AskDocument) -> None:
         source.answer(
             ask["step"],
-            _get_answer(ask, answers, f"coterie workflow run --resume {_format_run_name(source)}{store_option}"),
+            _get_answer(ask, answers, f"coterie run --resume {_format_run_name(source)}{store_option}"),
         )
 
     try:
@@ -87,8 +87,7 @@ def _run(directory: Path, store: Path | None, begin: StartExecution, answers: An
         print_message("\n" * isinstance(interrupted, click.Abort) + "stopping the running steps ...")
         source.stop()
         print_message(
-            f"completed steps are saved; to resume: coterie workflow run --resume "
-            f"{_format_run_name(source)}{store_option}"
+            f"completed steps are saved; to resume: coterie run --resume {_format_run_name(source)}{store_option}"
         )
         return EXIT_INTERRUPTED
     except BaseException:  # Never leave steps running unattended, whatever the error.
@@ -107,7 +106,7 @@ def _print_result(source: EmbeddedRun, execution: ExecutionDocument, store_optio
 
     print()
     print_explanation(source.explanation)
-    print_message(f"to retry from there: coterie workflow run --resume {_format_run_name(source)}{store_option}")
+    print_message(f"to retry from there: coterie run --resume {_format_run_name(source)}{store_option}")
 
 
 def _format_run_name(source: EmbeddedRun) -> str:

@@ -183,7 +183,7 @@ class LocalClient(Client):
             sleep(POLL_INTERVAL_S)
         execution = self.execution(run.id)
         if execution["status"] not in FINISHED_STATUSES:
-            raise UserError(f"{run.id} was interrupted", f"to resume: coterie workflow run --resume {run.id}")
+            raise UserError(f"{run.id} was interrupted", f"to resume: coterie run --resume {run.id}")
         yield "execution", execution
 
     @contextmanager

@@ -78,7 +78,7 @@ def format_input_request(ask: AskDocument) -> str:
 
 def format_answer_command(execution: ExecutionDocument, ask: AskDocument) -> str:
     """Return the command that answers an input request."""
-    return f"coterie workflow answer {shorten_run_id(execution['id'])} {ask['step']}"
+    return f"coterie answer {shorten_run_id(execution['id'])} {ask['step']}"
 
 
 def suggest_next_command(execution: ExecutionDocument) -> tuple[str, str] | None:
@@ -86,18 +86,18 @@ def suggest_next_command(execution: ExecutionDocument) -> tuple[str, str] | None
     name = shorten_run_id(execution["id"])
     if execution.get("folder"):  # a local run
         is_resumable = execution["status"] in ("failed", "cancelled", "paused")
-        return ("resume", f"coterie workflow run --resume {name}") if is_resumable else None
+        return ("resume", f"coterie run --resume {name}") if is_resumable else None
     if execution["asks"]:
         return "answer", format_answer_command(execution, execution["asks"][0])
     match execution["status"]:
         case "failed":
-            return "explain", f"coterie workflow explain {name}; then retry: coterie workflow retry {name}"
+            return "explain", f"coterie explain {name}; then retry: coterie retry {name}"
         case "cancelled":
-            return "retry", f"coterie workflow retry {name}"
+            return "retry", f"coterie retry {name}"
         case "paused":
-            return "resume", f"coterie workflow resume {name}"
+            return "resume", f"coterie resume {name}"
         case "pending" | "running":
-            return "follow", f"coterie workflow watch {name}"
+            return "follow", f"coterie watch {name}"
         case _:
             return None
 

@@ -143,6 +143,11 @@ def format_clock_time(timestamp: str) -> str:
     return datetime.fromisoformat(timestamp).astimezone().strftime("%H:%M:%S")
 
 
+def format_local_time(timestamp: str) -> str:
+    """Format an RFC 3339 timestamp as a local date and time: 2027-01-03 14:31 CET."""
+    return datetime.fromisoformat(timestamp).astimezone().strftime("%Y-%m-%d %H:%M %Z")
+
+
 def map_peer_names(members: "MembersDocument") -> dict[str, str]:
     """Map the peer IDs of current and former members to names. Duplicate names get an ID suffix."""
     all_members: list[MemberDocument | FormerMemberDocument] = [*members["members"], *members.get("former", ())]

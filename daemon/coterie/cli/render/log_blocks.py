@@ -2,6 +2,7 @@
 
 import json
 import re
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
@@ -9,10 +10,14 @@ from typing import Final
 from coterie.cli.render.log_text import TIMESTAMP_CHARS, format_log_line, strip_timestamp
 from coterie.cli.render.output import colorize, sanitize_output
 from coterie.cli.render.terminal_text import flatten_line, pad_to_width
+from coterie.formats.log_lines import SETUP_GROUP
 
 LINE_BYTES_MAX: Final = 256 * 1024
 _TIME: Final = re.compile(r"\n(.{10}T.{12}Z).?")
 _MARKER_LINE: Final = re.compile(r"(\n(?:.{10}T.{12}Z.)?)(##\[.*)")
+_SETUP: Final = re.compile(
+    rf"({re.escape(SETUP_GROUP)})(?:\n.{{{TIMESTAMP_CHARS}}}(?:Authority|Isolation|Network): .*)+"
+)
 LogPrinter = Callable[[str, str], None]
 """A callback that prints log lines: (job or step name, lines)."""
 
@@ -58,6 +63,8 @@ def make_log_printer(run: str, as_json: bool, timestamps: bool, width: int) -> L
 def _format_block(lines: str, timestamps: bool) -> str:
     """Format lines for display, each preceded by a newline. Lines with nothing to display are dropped."""
     text = f"\n{lines}"
+    if SETUP_GROUP in text and sys.stdout.isatty() and not timestamps:
+        text = _SETUP.sub(r"\1 (folded; -t shows it)", text)
     if "##[" in text:
         text = _MARKER_LINE.sub(_format_marker, text)
     time = f"\n{colorize('@', 'dim')} ".replace("@", r"\1") if timestamps else "\n"

@@ -83,6 +83,23 @@ def print_message(text: str) -> None:
     print(_wrap_message(text, sys.stderr), file=sys.stderr, flush=True)
 
 
+def print_for_scripts(value: str) -> None:
+    """Print an ID or a name that only a script needs, unless stdout is a terminal."""
+    if not sys.stdout.isatty():
+        print(value, flush=True)
+
+
+def print_success(text: str) -> None:
+    """Say what a command has done."""
+    print_message(f"{colorize('✓', 'green', sys.stderr)} {text}" if sys.stderr.isatty() else text)
+
+
+def print_outcome(value: str, text: str) -> None:
+    """Give a script the `value` that identifies a command's object, and tell a person what happened to it."""
+    print_for_scripts(value)
+    print_success(text)
+
+
 def print_note(text: str) -> None:
     """Print a remark or a suggested command to stdout. In a terminal, wrap it."""
     print(_wrap_message(sanitize_output(text), sys.stdout), flush=True)

@@ -63,10 +63,7 @@ def _find_form(execution: ExecutionDocument, step: str) -> Document:
         else f"{execution['id']} has no steps waiting for input"
     )
     if execution["ended_at"]:
-        hint = (
-            f"it has finished ({execution['status']}); to rerun: coterie workflow rerun "
-            f"{shorten_run_id(execution['id'])}"
-        )
+        hint = f"it has finished ({execution['status']}); to rerun: coterie rerun {shorten_run_id(execution['id'])}"
     raise NotWaitingForInput(f"{step} is not waiting for input", hint)
 
 

@@ -5,8 +5,9 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import daemon_options, run_argument, text_argument
+from coterie.cli.options import daemon_options, text_argument
 from coterie.cli.render.output import print_json, print_message, print_table
+from coterie.cli.runs.newest import newest_run_argument
 from coterie.cli.runs.targets import find_run, is_execution
 from coterie.client.calls.client import Client
 from coterie_protocols.errors import NotFound, UserError
@@ -14,7 +15,7 @@ from coterie_protocols.errors import NotFound, UserError
 
 @click.command("artifacts", epilog="Example:  coterie workflow artifacts 3fk2")
 @daemon_options
-@run_argument
+@newest_run_argument
 def artifacts(socket: Path | None, as_json: bool, run: str) -> None:
     """List the artifacts uploaded by RUN."""
     client, run_id = _find_actions_run(socket, run)
@@ -32,7 +33,7 @@ def artifacts(socket: Path | None, as_json: bool, run: str) -> None:
 
 @click.command("download", epilog="Example:  coterie workflow download 3fk2 built -o dist")
 @daemon_options
-@run_argument
+@newest_run_argument
 @text_argument("name", required=False)
 @click.option(
     "-o", "--output", type=click.Path(path_type=Path, file_okay=False), default=Path(), help="Destination directory."

@@ -7,7 +7,11 @@ import click
 
 from coterie.cli.options import daemon_options, get_client, optional_run_argument, run_argument, text_argument
 from coterie.cli.render.formatting import format_age, shorten_run_id
-from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.cli.render.output import (
+    print_for_scripts,
+    print_json,
+    print_message,
+)
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.cli.runs.targets import fetch_run_title, find_execution, find_target, is_execution
 from coterie.client.calls.client import Client, Document
@@ -39,22 +43,22 @@ def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
         document, message = target, _format_already_finished(target, name)
     elif is_execution(target):
         document = client.command(name, "cancel", {"reason": reason})
-        message = f"{document['status']}; to continue: coterie workflow retry {shorten_run_id(name)}"
+        message = f"{document['status']}; to continue: coterie retry {shorten_run_id(name)}"
     else:
         document = client.cancel(name, reason)
         title = fetch_run_title(client, target)
-        message = f"cancelled {title}; to watch it stop: coterie workflow watch {shorten_run_id(name)}"
+        message = f"cancelled {title}; to watch it stop: coterie watch {shorten_run_id(name)}"
         if document["status"] in ACTIVE_STATUSES:
             message += "\njobs with always() or cancelled() still run; to stop them too, cancel the run again"
     if as_json:
         print_json(document)
     else:
-        print_raw(name)
+        print_for_scripts(name)
         print_message(message)
 
 
 def _format_already_finished(target: RunOrExecutionDocument, name: str) -> str:
-    hint = f"to rerun: coterie workflow rerun {shorten_run_id(name)}"
+    hint = f"to rerun: coterie rerun {shorten_run_id(name)}"
     return f"nothing to cancel: it finished {format_age(target['ended_at'])} ({target['status']}); {hint}"
 
 
@@ -105,7 +109,7 @@ def approve(
     client = get_client(socket)
     target = find_target(client, run or _find_run_awaiting_approval(client))
     if is_execution(target):
-        raise UserError("executions do not use approvals", "to answer an `input` step: coterie workflow answer")
+        raise UserError("executions do not use approvals", "to answer an `input` step: coterie answer")
     if not run or parse_run_name(run) or not target["run"].startswith(run.strip().lower()):
         _refuse_unnamed_commit(target)
     row = None if as_json else fetch_row(client, target)
@@ -123,14 +127,14 @@ def approve(
     if as_json:
         print_json(document)
         return
-    print_raw(target["run"])
+    print_for_scripts(target["run"])
     waiting = {entry["id"] for entry in document["jobs"] if entry.get("approvers")}
     decided = (entry for entry in target["jobs"] if entry.get("approvers") and entry["id"] not in waiting)
     if environments := ", ".join(dict.fromkeys(name for entry in decided for name in entry.get("environments", ()))):
         print_message(f"environment {environments}: {format_source(row) if row else ''}")
     verb = "rejected" if reject else "approved"
     print_message(
-        f"{verb} {fetch_run_title(client, target)}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
+        f"{verb} {fetch_run_title(client, target)}; to watch it: coterie watch {shorten_run_id(target['run'])}"
     )
     if document.get("missing_voters") and not reject:
         print_message(document.get("finality_note", ""))
@@ -178,16 +182,18 @@ def print_command_result(document: ExecutionDocument, as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
-    print_raw(document["id"])
+    print_for_scripts(document["id"])
     suggestion = suggest_next_command(document)
     print_message(document["status"] + (f"; {suggestion[0]}: {suggestion[1]}" if suggestion else ""))
 
 
 @click.command("pause", epilog="Example:  coterie workflow pause ex-01kajq")
 @daemon_options
-@run_argument
-def pause(socket: Path | None, as_json: bool, run: str) -> None:
+@optional_run_argument
+def pause(socket: Path | None, as_json: bool, run: str | None) -> None:
     """Pause an execution: running steps continue, but no new ones start."""
+    if run is None:
+        raise UserError("pause needs the RUN of an execution", "to stop a machine from taking jobs: coterie peer drain")
     _send_command(socket, as_json, run, "pause")
 
 

@@ -6,14 +6,21 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
-from coterie.cli.options import daemon_options, get_client, run_argument, text_argument
+from coterie.cli.options import daemon_options, get_client, text_argument
 from coterie.cli.render.execution_table import get_first_line
-from coterie.cli.render.formatting import format_cancellation, format_clock_time, get_job_name, map_peer_names
+from coterie.cli.render.formatting import (
+    format_cancellation,
+    format_clock_time,
+    get_job_name,
+    map_peer_names,
+    shorten_run_id,
+)
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.run_context import format_breakage, format_request, select_context
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
+from coterie.cli.runs.newest import newest_run_argument
 from coterie.cli.runs.status import fetch_row, format_attempts, has_superseded_attempts
-from coterie.cli.runs.targets import find_job, find_run_to_explain, is_execution
+from coterie.cli.runs.targets import find_jobs, find_run_to_explain, is_execution
 from coterie.client.calls.client import Client, Document
 from coterie.client.calls.connection import OptionalRoute
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
@@ -22,7 +29,7 @@ from coterie.formats.short_names import hide_placeholder
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import StateProblemsDocument
+    from coterie.formats.documents import RankingDocument, StateProblemsDocument
 
 DETAIL_LINES_MAX = 20
 HIDDEN_HISTORY_KINDS = frozenset({"expanded"})
@@ -31,12 +38,15 @@ HIDDEN_HISTORY_KINDS = frozenset({"expanded"})
 
 @click.command("explain", epilog="Example:  coterie workflow explain @last-failed")
 @daemon_options
-@run_argument
+@newest_run_argument
 @text_argument("step", required=False)
 def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> None:
     """Explain why jobs or steps are waiting, were skipped or retried, or failed.
 
-    Explains the jobs of a run, or the steps of an execution. If RUN is a recent commit, such as HEAD or 4ba9fea, or a
+    Explains the jobs of a run, or the steps of an execution. If STEP names a job or a matrix, also shows the Hamming
+    distances that chose its machine.
+
+    If RUN is a recent commit, such as HEAD or 4ba9fea, or a
     pull request, such as '#12', 'acme/app#12' or its URL, says which workflows started and why the others did not.
     """
     try:
@@ -59,7 +69,11 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
             target = client.run(target["run"])
         document = {**explain_run(target, client.members(), step), **select_context(row)}
         _add_state_waits(client, target["run"], document["steps"])
+        if step is not None:
+            _add_rankings(client, target["run"], document["steps"])
         context = [*format_request(target, row), *format_breakage(row)]
+        if not document["steps"]:
+            context.append(f"to see why a job ran where it did: coterie explain {shorten_run_id(target['run'])} JOB")
     if as_json:
         print_json(document)
     else:
@@ -68,7 +82,7 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
             print_text(wrap_to_terminal(line, 2))
         for note in filter(None, map(document.get, ("cancellation", "finality_note"))):
             print_text(wrap_to_terminal(flatten_line(str(note)), 2))
-        if authority := document.get("authority"):
+        if (authority := document.get("authority")) and target.get("is_restricted", True):
             print_text(wrap_to_terminal(f"authority: {flatten_line(str(authority))}", 2))
         for warning in cast(list[str], document.get("warnings", [])):
             print_text(f"{colorize('warning:', 'yellow')} {wrap_to_terminal(flatten_line(warning), 2)}")
@@ -86,15 +100,33 @@ def _add_state_waits(client: Client, run: str, steps: Sequence[Document]) -> Non
                 running[job]["why"] += f"\n{problem}"
 
 
+def _add_rankings(client: Client, run: str, steps: Sequence[Document]) -> None:
+    with OptionalRoute():
+        for step in steps:
+            ranking: RankingDocument = client.get(f"/v1/workflows/{run}/ranking", job=step["step"])
+            if ranking["candidates"]:
+                step["ranking"] = ranking
+
+
+def _print_ranking(ranking: "RankingDocument") -> None:
+    print_text(f"    job hash {ranking['hash']}")
+    print_text(colorize("    bits in which it differs from the SHA-256 of each peer ID:", "dim"))
+    width = max(len(candidate["name"]) for candidate in ranking["candidates"])
+    for candidate in ranking["candidates"]:
+        mark = colorize("  ✓ claimed", "green") if candidate["has_claimed"] else ""
+        name = flatten_line(candidate["name"]).ljust(width)
+        print_text(f"      {candidate['distance']:3}  {name}  {colorize(candidate['peer'], 'dim')}{mark}")
+
+
 def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None) -> Document:
-    """Build coterie.run-explanation/1 for one job, or for all that could be reused or did not succeed at once.
+    """Build coterie.run-explanation/1 for the named jobs, or for those that did not simply succeed.
 
     Raise NotFound for an unknown job.
     """
     jobs = run["jobs"]
     if job_name is not None:
-        name = find_job(run, job_name)
-        selected = [job for job in jobs if job["id"] == name]
+        names = find_jobs(run, job_name)
+        selected = [job for job in jobs if job["id"] in names]
     else:
         selected = [
             job
@@ -175,6 +207,8 @@ def print_explanation(steps: list[ExplainedStepDocument]) -> None:
         reason = str(step["why"]).removeprefix(f"{step['state']}: ")
         for line in () if reason == step["state"] else reason.splitlines():
             print_text(f"    {wrap_to_terminal(line, 4)}")
+        if ranking := step.get("ranking"):
+            _print_ranking(cast("RankingDocument", ranking))
         for entry in step["history"]:
             if entry["kind"] in HIDDEN_HISTORY_KINDS:
                 continue

@@ -202,4 +202,4 @@ def _print_list(own: Sequence[ListedRun], others: Sequence[ListedRun], limit: in
     elif filters:
         print_message("no runs match the filters")
     else:
-        print_message("no runs yet; submit one: coterie workflow submit FILE --watch")
+        print_message("no runs yet; submit one: coterie submit FILE --watch")

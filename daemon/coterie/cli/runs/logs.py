@@ -11,7 +11,6 @@ from coterie.cli.options import (
     daemon_options,
     log_failed_option,
     reject_options,
-    run_argument,
     text_argument,
     web_option,
 )
@@ -28,6 +27,7 @@ from coterie.cli.runs.follow import (
     ExecutionFollower,
     RunFollower,
 )
+from coterie.cli.runs.newest import newest_run_argument
 from coterie.cli.runs.pages import open_run_page
 from coterie.cli.runs.targets import find_job, find_jobs, find_run, is_execution
 from coterie.client.calls.client import Client, RequestRejected
@@ -49,7 +49,7 @@ TRANSIENT_EXIT_CODES = (NOT_FOUND, 75)  # not-found and try-later
 
 @click.command("logs", epilog="Example:  coterie workflow logs 3fk2 build -f")
 @daemon_options
-@run_argument
+@newest_run_argument
 @text_argument("job", required=False)
 @click.option("-f", "--follow", is_flag=True, help="Stream the logs until the jobs finish.")
 @click.option("--attempt", type=click.IntRange(1), help="Show this attempt  [default: the accepted or latest one]")
@@ -127,7 +127,7 @@ def _measure_names(names: Iterable[str]) -> int:
 
 @click.command("summary", epilog="Example:  coterie workflow summary 3fk2 > summary.md")
 @daemon_options
-@run_argument
+@newest_run_argument
 @text_argument("job", required=False)
 def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> None:
     """Show the GITHUB_STEP_SUMMARY of RUN, or of one JOB.
@@ -137,9 +137,9 @@ def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> No
     client, document = find_run(socket, run)
     if is_execution(document):
         raise UserError("only runs of GitHub Actions workflows have summaries", "see: coterie workflow status")
-    job_id = None if job is None else find_job(document, job)
+    selected = None if job is None else find_jobs(document, job)
     response = client.run_steps(document["run"], summaries=True)
-    jobs = [entry for entry in response["jobs"] if job_id in (None, entry["id"])]
+    jobs = [entry for entry in response["jobs"] if selected is None or entry["id"] in selected]
     if as_json:
         print_json({**response, "jobs": jobs})
         return

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import daemon_options, get_client, run_argument
+from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import format_count, format_duration
 from coterie.cli.render.output import (
     colorize,
@@ -16,6 +16,7 @@ from coterie.cli.render.output import (
     print_table,
     print_text,
 )
+from coterie.cli.runs.newest import newest_run_argument
 from coterie.cli.runs.targets import find_execution
 from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import MetricsDocument, StepMetricsDocument
@@ -28,7 +29,7 @@ STEPS_SHOWN_MAX = 30
 
 @click.command("timeline", epilog="Example:  coterie workflow timeline @last --svg -o run.svg")
 @daemon_options
-@run_argument
+@newest_run_argument
 @click.option("--svg", is_flag=True, help="Produce an SVG image.")
 @click.option("-o", "--output", type=click.Path(path_type=Path), metavar="FILE", help="Output file  [default: stdout]")
 def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Path | None) -> None:
@@ -52,7 +53,7 @@ def timeline(socket: Path | None, as_json: bool, run: str, svg: bool, output: Pa
 
 @click.command("metrics", epilog="Example:  coterie workflow metrics @last --json | jq .parallel_efficiency")
 @daemon_options
-@run_argument
+@newest_run_argument
 def metrics(socket: Path | None, as_json: bool, run: str) -> None:
     """Show the durations, waits, retries and parallelism of an execution."""
     client = get_client(socket)

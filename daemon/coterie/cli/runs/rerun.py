@@ -6,7 +6,7 @@ import click
 
 from coterie.cli.options import daemon_options, get_client, run_argument, text_argument
 from coterie.cli.render.formatting import shorten_run_id
-from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.cli.render.output import print_json, print_message, print_outcome
 from coterie.cli.runs.control import print_command_result
 from coterie.cli.runs.targets import fetch_run_title, find_target, get_target_id, is_execution
 from coterie.cli.workflow.pause_options import build_pause_field, pause_for_option, require_ignored_value_files
@@ -95,10 +95,10 @@ def rerun(
     elif as_json:
         print_json(document)
     else:
-        print_raw(document["run"])
-        print_message(
-            f"{fetch_run_title(client, document)}, attempt {document['run_attempt']}; "
-            f"to watch it: coterie workflow watch {shorten_run_id(document['run'])}"
+        print_outcome(
+            document["run"],
+            f"started {fetch_run_title(client, document)}, attempt {document['run_attempt']}; "
+            f"to watch it: coterie watch {shorten_run_id(document['run'])}",
         )
         print_debug_hint(document)
 

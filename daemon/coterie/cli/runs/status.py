@@ -7,7 +7,7 @@ from shlex import quote
 
 import click
 
-from coterie.cli.options import daemon_options, log_failed_option, run_argument, web_option
+from coterie.cli.options import daemon_options, log_failed_option, web_option
 from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps, print_failures
 from coterie.cli.render.formatting import (
     format_age,
@@ -47,6 +47,7 @@ from coterie.cli.render.output import (
 from coterie.cli.render.run_context import format_breakage, format_request, format_source, select_context
 from coterie.cli.render.run_list import describe_failure, get_local_source
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
+from coterie.cli.runs.newest import newest_run_argument
 from coterie.cli.runs.pages import open_run_page
 from coterie.cli.runs.targets import find_run, is_execution
 from coterie.cli.workflow.registrations import format_trigger
@@ -74,7 +75,7 @@ ANNOTATION_STYLES = {"error": ("✗", "red"), "warning": ("!", "yellow"), "notic
 
 @click.command("status", epilog="Example:  coterie workflow status 3fk2 --json | jq -r .status")
 @daemon_options
-@run_argument
+@newest_run_argument
 @click.option(
     "--all",
     "everything",
@@ -374,11 +375,11 @@ def _iter_annotations(jobs: Sequence[JobStepsDocument]) -> Iterator[tuple[str, A
 def format_rerun_command(run: RunDocument) -> str:
     """Return the command that reruns the failed jobs."""
     if "folder" in run:  # a local run
-        return f"coterie workflow run --resume {run['run']}"
+        return f"coterie run --resume {run['run']}"
     # The job that produced a lost artifact must run again too.
     lacks_artifact = any(classify(job["status"], job["reason"]) == "artifact-unavailable" for job in run["jobs"])
     only_failed = run["placement"] == "job" and not lacks_artifact
-    return f"coterie workflow rerun {shorten_run_id(run['run'])}" + (" --failed" if only_failed else "")
+    return f"coterie rerun {shorten_run_id(run['run'])}" + (" --failed" if only_failed else "")
 
 
 def should_suggest_rerun(run: RunDocument) -> bool:
@@ -398,15 +399,15 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
     hints: list[str] = []
     if failed := [job["id"] for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]:
         callers = {job.rpartition(CALL_SEPARATOR)[0] for job in failed}  # their logs only list the called jobs
-        hints.append(f"logs: coterie workflow logs {name} {quote(min(set(failed) - callers))}")
+        hints.append(f"logs: coterie logs {name} {quote(min(set(failed) - callers))}")
     if any(step["summary"] is None for job in jobs for step in job["steps"]):
-        hints.append(f"summary: coterie workflow summary {name}")
+        hints.append(f"summary: coterie summary {name}")
     if counterpart := run.get("duplicate_of"):
-        hints.append(f"this run is a duplicate; see: coterie workflow status {shorten_run_id(counterpart)}")
+        hints.append(f"this run is a duplicate; see: coterie status {shorten_run_id(counterpart)}")
     elif run["status"] in ("failure", "cancelled") and should_suggest_rerun(run):
         hints.append(f"rerun: {format_rerun_command(run)}")
     elif run["status"] in ("failure", "cancelled") and (newer := run.get("overtaken_by")):
-        hints.append(f"a rerun may roll back a newer deployment; see: coterie workflow status {shorten_run_id(newer)}")
+        hints.append(f"a rerun may roll back a newer deployment; see: coterie status {shorten_run_id(newer)}")
     if failed and run["ended_at"] and "folder" not in run and not counterpart and should_suggest_rerun(run):
         hints.append(f"debug: {format_rerun_command(run)} --debug")
     if hints:

@@ -69,7 +69,7 @@ def find_run_with(client: Client, name: str) -> tuple[Client, RunOrExecutionDocu
 def find_run_to_explain(client: Client, name: str) -> tuple[Client, RunOrExecutionDocument]:
     """Find a run like `find_run_with`, except that `#5` is a pull request."""
     if name.startswith("#"):
-        raise NotFound(f"run {name!r} not found", "see: coterie workflow list")
+        raise NotFound(f"run {name!r} not found", "see: coterie list")
     return find_run_with(client, name)
 
 
@@ -109,7 +109,7 @@ def find_target(client: Client, name: str) -> RunOrExecutionDocument:
                 error.hint += f"; no local run starts with {name!r} either (see `coterie list`)"
             raise
         if name == LAST:
-            error.hint += "; to resume the last local run: coterie workflow run --resume last"
+            error.hint += "; to resume the last local run: coterie run --resume last"
             raise
     else:
         if (
@@ -121,7 +121,7 @@ def find_target(client: Client, name: str) -> RunOrExecutionDocument:
         name = local_matches[0].id
     raise UserError(
         f"{name} is a local run, not a run of the coterie",
-        f"stop it with Ctrl-C in its terminal, or rerun its failed jobs: coterie workflow run --resume {name}",
+        f"stop it with Ctrl-C in its terminal, or rerun its failed jobs: coterie run --resume {name}",
     )
 
 
@@ -218,5 +218,5 @@ def _raise_execution_required(run: RunDocument, verb: str) -> NoReturn:
     name = shorten_run_id(run["run"])
     raise ExecutionRequired(
         f"{verb} applies only to executions (IDs that start with {EXECUTION_PREFIX}), but {name} is a run",
-        f"runs support: coterie workflow status, watch, logs, explain, rerun, cancel {name}",
+        f"runs support: coterie status, watch, logs, explain, rerun, cancel {name}",
     )

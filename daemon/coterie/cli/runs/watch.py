@@ -218,8 +218,8 @@ def _format_name(document: RunOrExecutionDocument) -> str:
 def _report_detached(subject: str, run: str) -> int:
     """After Ctrl-C, explain that the run continues and how to cancel it."""
     name = shorten_run_id(run)
-    print_message(f"{subject} continues; to watch it again: coterie workflow watch {name}")
-    print_message(f"to cancel it: coterie workflow cancel {name}")
+    print_message(f"{subject} continues; to watch it again: coterie watch {name}")
+    print_message(f"to cancel it: coterie cancel {name}")
     return EXIT_INTERRUPTED
 
 
@@ -239,7 +239,7 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False,
         return watch_run(client, counterpart, as_json, final_only, until_final)
     if document and not as_json:
         if failed := list_failed_jobs(document):
-            print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)} --log-failed")
+            print_message(f"to see the logs: coterie logs {shorten_run_id(run)} --log-failed")
         if should_suggest_rerun(document):
             print_message(f"to rerun the {'failed' if failed else 'cancelled'} jobs: {format_rerun_command(document)}")
     return code
@@ -266,7 +266,7 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool, until_fi
         print_message(flatten_line(format_cancellation(final, map_peer_names(client.members()))))
     if final.get("finality") == "provisional" and not as_json:
         print_message(f"provisional: {flatten_line(final['finality_note'])}")
-        print_message(f"to wait for the final result: coterie workflow watch {shorten_run_id(run)} --final")
+        print_message(f"to wait for the final result: coterie watch {shorten_run_id(run)} --final")
     if final["status"] != "success" and list_failed_jobs(final) and not as_json:
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)

@@ -6,7 +6,7 @@ from typing import Any
 import click
 
 from coterie.cli.options import AdvisedCommand, WorkflowPath, daemon_options, get_client, is_engine_workflow
-from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.cli.render.output import print_json, print_message, print_outcome
 from coterie.cli.workflow.registrations import format_next_start
 from coterie.cli.workflow.secret_options import value_options
 from coterie.cli.workflow.submission import build_submission
@@ -68,7 +68,7 @@ def register(
     """Register FILE to run on its schedule and events.
 
     The workflow starts on its `schedule`, when other workflows start or finish (`workflow_run`), and on matching events
-    from `coterie workflow trigger`. Each occurrence starts one run in the whole coterie, whichever machines are online.
+    from `coterie trigger`. Each occurrence starts one run in the whole coterie, whichever machines are online.
 
     The file and its source tree are stored as they are now, so register again after a change. To follow the
     repository's commits instead, use `coterie repository add`.
@@ -88,7 +88,7 @@ def register(
     if as_json:
         print_json(document)
         return
-    print_raw(document["name"])
+    print_outcome(document["name"], f"registered {document['name']}")
     print_message(format_next_start(document))
     for repository in client.repositories()["repositories"]:
         for problem in repository.get("problems", ()):

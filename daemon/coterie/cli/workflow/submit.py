@@ -18,8 +18,8 @@ from coterie.cli.options import (
     single_option,
 )
 from coterie.cli.render.formatting import shorten_run_id
-from coterie.cli.render.output import colorize, print_json, print_message, print_raw
-from coterie.cli.runs.targets import get_target_id, is_execution, is_execution_name
+from coterie.cli.render.output import colorize, print_json, print_message, print_outcome
+from coterie.cli.runs.targets import fetch_run_title, get_target_id, is_execution, is_execution_name
 from coterie.cli.workflow.job_options import JOB_OPTIONS, job_options
 from coterie.cli.workflow.pause_options import pause_for_option
 from coterie.cli.workflow.secret_options import value_options
@@ -60,7 +60,13 @@ class PriorityType(click.ParamType[float, str]):
 def task_options(command: Command) -> Command:
     """Add `--priority`, `--placement` and `--retries`, which control how a run's tasks are scheduled."""
     options = (
-        click.option("--priority", default="normal", show_default=True, type=PriorityType(), help="Lower runs first."),
+        click.option(
+            "--priority",
+            default="normal",
+            show_default=True,
+            type=PriorityType(),
+            help=f"A number, of which lower runs first, or {', '.join(PRIORITIES)}.",
+        ),
         click.option(
             "--placement",
             type=click.Choice(["job", "run"]),
@@ -190,8 +196,8 @@ def _submit(
     if as_json:
         print_json(document)
     else:
-        print_raw(name)
-        print_message(f"to watch it: coterie workflow watch {shorten_run_id(name)}")
+        title = name if is_execution(document) else fetch_run_title(client, document)
+        print_outcome(name, f"submitted {title}; to watch it: coterie watch {shorten_run_id(name)}")
         print_debug_hint(document)
     return name
 

@@ -49,9 +49,7 @@ def trigger(
     why each workflow did or did not start. If no run starts because of an error, the exit code is that of the error.
     """
     if workflow and directory is not None:
-        raise UserError(
-            "--workflow and --directory cannot be used together", "to run one file, use `coterie workflow submit`"
-        )
+        raise UserError("--workflow and --directory cannot be used together", "to run one file, use `coterie submit`")
     client = get_client(socket)
     event_payload = build_payload(event, payload, ref, type_)
     if directory is None:

@@ -18,7 +18,7 @@ from coterie_protocols.scheduling.authority.trust import FORK_EVENTS, find_untru
 from coterie_protocols.scheduling.claims.task_facts import list_requesters
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.messages import UNTRUSTED_CODE_VERSION
-from coterie_protocols.workflow.authority.job_authority import derive_authority, get_declared_authority
+from coterie_protocols.workflow.authority.job_authority import JobAuthority, derive_authority, get_declared_authority
 from coterie_protocols.workflow.blobs.document import decode_trigger_data_untrusted
 from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -71,19 +71,30 @@ def read_undeclared_trigger(blobs: Blobs, replica: ReplicaQueries, run: Run) -> 
 def explain_authority(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -> str:
     """Return what the jobs of a run may do, and who asked for them. The cache scopes require the plan's `trigger`."""
     assert run.submission is not None, "only submitted runs are shown"
-    op, repositories = run.submission.op, replica.coterie.repositories
+    repositories = replica.coterie.repositories
     requested = f"; requested by {names}" if (names := name_requesters(replica, run.id, trigger)) else ""
     if is_fork_request(run) and repositories.is_fetched(run):
         limits = "an approved fork gets the strict sandbox, no secrets and a read-only token"
         return f"a request that runs no code; {limits}{_format_older_workers_caveat(replica)}{requested}"
-    authority, caches = get_declared_authority(op, repositories.get_provenance(run)), ""
+    authority = _derive(replica, run, trigger)
+    caches = ""
     if trigger is not None:
-        git = confirm_metadata(trigger.git, run, replica)
-        authority = derive_authority(op.event, {}, git, declared_origin=trigger.origin)
         caches = f"; {authority.describe_caches(authority.cache_access)}"
         caches += ", unless `cache-mode` says so" if authority.cache_access != authority.cache_access_max else ""
     exception = "" if authority.is_trusted else _format_older_workers_caveat(replica)
     return f"{authority.describe()}{caches}{exception}{requested}"
+
+
+def is_restricted(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -> bool:
+    return is_fork_request(run) or _derive(replica, run, trigger).is_restricted
+
+
+def _derive(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -> JobAuthority:
+    assert run.submission is not None, "only submitted runs are shown"
+    op = run.submission.op
+    if trigger is None:
+        return get_declared_authority(op, replica.coterie.repositories.get_provenance(run))
+    return derive_authority(op.event, {}, confirm_metadata(trigger.git, run, replica), declared_origin=trigger.origin)
 
 
 def _format_older_workers_caveat(replica: ReplicaQueries) -> str:

@@ -211,13 +211,13 @@ def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_reje
     if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
         if offering := [peer for peer in workers if replica.capacity.offers(peer, view.spec.requested_labels)]:
             if any(find_image_rejection(replica, peer, view.spec) for peer in offering):
-                return f"no machine has its image ready: see `coterie workflow explain {run.id}`"
+                return f"no machine has its image ready: see `coterie explain {run.id}`"
             return "the machines that offer its labels run an older release: upgrade one of them"
         reason = f"no machine offers the labels {', '.join(view.spec.requested_labels)}"
         gap = _explain_container_gap(run) if CONTAINERS_LABEL in view.spec.requested_labels else ""
         return f"{reason}, and {gap}" if gap else reason
     if is_rejected:
-        return f"no machine may run it: see `coterie workflow explain {run.id}`"
+        return f"no machine may run it: see `coterie explain {run.id}`"
     eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]
     return _explain_unclaimed(eligible, replica, run) or _explain_resource_wait(eligible, view.spec, replica)
 

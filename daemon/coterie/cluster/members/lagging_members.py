@@ -38,8 +38,8 @@ def describe_pruning_blocker(replica: ReplicaQueries) -> str | None:
             )
         case "runs":
             return (
-                "too many old runs are unfinished or pinned: find them with `coterie workflow list -s queued` and "
-                "`coterie disk`, then run `coterie workflow cancel RUN` or `coterie workflow keep --undo RUN`"
+                "too many old runs are unfinished or pinned: find them with `coterie list -s queued` and "
+                "`coterie disk`, then run `coterie cancel RUN` or `coterie workflow keep --undo RUN`"
             )
 
 

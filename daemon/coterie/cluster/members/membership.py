@@ -258,7 +258,7 @@ class MembershipService:
         except BadMessage:
             runs = [] if parse_run_name(text) else self._replica.runs.find(text)
         if len(runs) != 1:
-            raise NotFound(f"event or run {text!r} not found", "see: coterie workflow list")
+            raise NotFound(f"event or run {text!r} not found", "see: coterie list")
         run = runs[0]
         submitted = [run.submission.header] if run.submission is not None else []
         claimed = [claim.header for task in run.specs for claim in run.get_claims(task)]

@@ -61,6 +61,7 @@ class MemberView:
     capacity: CapacityView | None = None
     version: str = ""
     """Its release, such as `0.4`, as far as its protocol version tells."""
+    is_voter: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -234,7 +234,7 @@ class RunIndex:
     def get_entry(self, run: str) -> IndexEntry:
         """Return the entry for a full run ID. Raise NotFound if there is none."""
         if (entry := self._runs.entries.get(RunId(run))) is None or not _is_visible(entry.run):
-            raise NotFound(f"run {run!r} is not in the run list", "see: coterie workflow list")
+            raise NotFound(f"run {run!r} is not in the run list", "see: coterie list")
         return entry
 
     def get_reported_status(self, entry: IndexEntry) -> Conclusion:

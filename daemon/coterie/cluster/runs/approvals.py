@@ -141,7 +141,7 @@ async def _wait_until_recorded(node: Node, run: Run, tasks: tuple[str, ...]) -> 
         while "claimed" in list_phases():
             await anext(changes)
     if list_phases() != {"ended"}:
-        hint = f"see `coterie workflow status {run.id}`, and repeat the command if the run still asks for approval"
+        hint = f"see `coterie status {run.id}`, and repeat the command if the run still asks for approval"
         raise TryLater("the decision is not recorded yet", hint)
 
 
@@ -155,7 +155,7 @@ def list_waiting_gates(replica: ReplicaQueries, run: Run, job: str | None) -> li
     ]
     if not waiting:
         subject = f"run {run.id}" if job is None else f"job {job} of run {run.id}"
-        raise UserError(f"{subject} is not waiting for approval", f"see: coterie workflow status {run.id}")
+        raise UserError(f"{subject} is not waiting for approval", f"see: coterie status {run.id}")
     return waiting
 
 

@@ -141,7 +141,7 @@ class RunLogs:
         attempt_claims = [claim for claim in claims if claim.op.attempt == attempt]
         if not attempt_claims:
             subject = f"attempt {attempt} of {task}" if attempt else task
-            raise NotFound(f"{subject} has no log because it has not started", f"see: coterie workflow status {run.id}")
+            raise NotFound(f"{subject} has no log because it has not started", f"see: coterie status {run.id}")
         return min(attempt_claims, key=lambda claim: claim.order)
 
     def _get_log_blob(self, run: Run, claim: ClaimRecord) -> Cid | None:

@@ -88,8 +88,7 @@ class RerunPlanner:
         if not self.replica.runs.has_ended(run):
             raise RunNotFinished(
                 f"run {run.id} is still running",
-                f"wait for it with `coterie workflow watch {run.id}`, or cancel it with `coterie workflow cancel "
-                f"{run.id}`",
+                f"wait for it with `coterie watch {run.id}`, or cancel it with `coterie cancel {run.id}`",
             )
         op, author = run.submission.op, run.submission.header.author
         if op.is_debug:
@@ -216,12 +215,10 @@ class RerunPlanner:
         continues_state = rerun.failed and any(STATE_LABEL in spec.labels for spec in run.specs.values())
         if run.submission.op.placement == "run" and not continues_state:
             message = "the run's jobs ran together on one machine (--placement run), so they can only be rerun together"
-            raise NothingToRerun(message, f"coterie workflow rerun {run.id}")
+            raise NothingToRerun(message, f"coterie rerun {run.id}")
         views = [self.replica.runs.get_task(run, task) for task in self.replica.runs.select_tasks_to_rerun(run, rerun)]
         if not views:
-            raise NothingToRerun(
-                f"run {run.id} has no failed jobs", f"to rerun all jobs: coterie workflow rerun {run.id}"
-            )
+            raise NothingToRerun(f"run {run.id} has no failed jobs", f"to rerun all jobs: coterie rerun {run.id}")
         selected = [view for view in views if not rerun.jobs.isdisjoint((view.spec.id, view.spec.job))]
         if selected and all(view.status == "skipped" and view.done is None for view in selected):
             raise NothingToRerun(

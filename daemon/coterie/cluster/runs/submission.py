@@ -78,7 +78,7 @@ from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope
 
 TITLE_CHARS_MAX: Final = 256
 LIMIT_HINTS: Final = {
-    QUEUED: "wait for some runs to finish, or cancel some: coterie workflow cancel RUN",
+    QUEUED: "wait for some runs to finish, or cancel some: coterie cancel RUN",
     DISK: "ask a machine's owner to raise `limits` in its `policy` setting, or run jobs on your own machine",
 }
 

@@ -13,6 +13,7 @@ from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.planning.plan import parse_triggers
 from coterie_protocols.workflow.planning.static_contexts import complete_payload
 from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.syntax.workflow_name import read_top_level_name
 
 CACHED_MAX: Final = 10_000
 """The maximum number of cached workflows. Each takes about a kilobyte."""
@@ -25,6 +26,8 @@ class Listener:
     file: str
     git: RunMetadata
     triggers: tuple[Trigger, ...]
+    title: str = ""
+    """The workflow's `name`."""
 
     def decide(self, event: str, partial_payload: Mapping[str, Json], changed: Sequence[str] | None) -> TriggerDecision:
         """Decide whether an event starts the workflow. `changed` lists the paths that the event changed."""
@@ -48,6 +51,7 @@ class ListenerCache:
         listener = self._cache.get(cid)
         if listener is None:
             workflow = decode_registration_untrusted(self._blobs.read_bytes(cid))
-            listener = Listener(workflow.file, workflow.git, parse_triggers(workflow.file, workflow.text))
+            triggers = parse_triggers(workflow.file, workflow.text)
+            listener = Listener(workflow.file, workflow.git, triggers, read_top_level_name(workflow.text))
             self._cache.put(cid, listener)
         return listener

@@ -1,6 +1,7 @@
 """Registers, lists and reads the workflows that start automatically."""
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -9,7 +10,7 @@ import trio
 
 from coterie.actions.runner.actions.action_sources import RemoteFinder
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
-from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.runs.submission import TITLE_CHARS_MAX, Submitter
 from coterie.cluster.triggers.automatic_runs import CopyBlobs
 from coterie.cluster.triggers.launcher import read_registration
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
@@ -74,6 +75,7 @@ class WorkflowRegistry:
         submitted_ms = last_run.origin.submitted_ms if last_run is not None and last_run.origin is not None else None
         return RegistrationView(
             name=op.name,
+            title=self._read_title(op.workflow),
             events=op.events,
             schedules=tuple(_build_schedule_view(cron, zone) for cron, zone in op.schedules),
             missed=op.missed,
@@ -85,6 +87,12 @@ class WorkflowRegistry:
             last_status=self._node.runs.get_status(last_run) if last_run is not None else None,
             last_at=None if submitted_ms is None else format_rfc3339(submitted_ms),
         )
+
+    def _read_title(self, workflow: Cid) -> str:
+        """Any submitter can register a blob that is missing or malformed, which must not break the list."""
+        with suppress(KeyError, OSError, BadMessage, UserError):
+            return self._listeners.read(workflow).title[:TITLE_CHARS_MAX]
+        return ""
 
     async def register(self, request: RegisterRequest, source: Path | None = None) -> RegistrationView:
         """Register a workflow, replacing any with the same name. May raise UserError."""

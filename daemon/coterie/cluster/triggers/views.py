@@ -34,6 +34,8 @@ class RegistrationView:
     last_status: str | None
     last_at: str | None
     last_conclusion: str | None = None
+    title: str = ""
+    """The workflow's own `name`, if it has one and this machine has the file."""
     schema: Literal["coterie.registration/1"] = "coterie.registration/1"
 
 

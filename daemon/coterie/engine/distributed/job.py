@@ -190,7 +190,7 @@ def read_assignment(environ: Mapping[str, str], cwd: Path) -> JobAssignment:
     except KeyError as error:
         raise UserError(
             f"environment variable {error.args[0]} is not set",
-            "this command only works as a step of a job: see `coterie workflow submit`",
+            "this command only works as a step of a job: see `coterie submit`",
         ) from None
 
 

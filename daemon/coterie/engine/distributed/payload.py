@@ -87,7 +87,7 @@ def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json], RunOptio
     payload = cast("dict[str, Any]", event).get(KEY) if isinstance(event, dict) else None
     if not isinstance(payload, dict):
         raise UserError(
-            "the event of this run does not contain an engine workflow", "start the run with `coterie workflow submit`"
+            "the event of this run does not contain an engine workflow", "start the run with `coterie submit`"
         )
     document = cast("dict[str, Any]", payload)
     if document.get("schema") not in (SCHEMA, SCHEMA_WITH_VALUES, SCHEMA_WITH_OPTIONS):

@@ -83,7 +83,7 @@ class ExecutionRecords:
         if prefix in _LAST:
             rows = self._file.fetch_all(_LAST[prefix])
             if not rows:
-                raise NotFound(f"no execution matches {prefix}", "see `coterie workflow list`")
+                raise NotFound(f"no execution matches {prefix}", "see `coterie list`")
             return self._decode_record(rows[0])
         return self.get(self._resolve_prefix(prefix))
 
@@ -164,7 +164,7 @@ class ExecutionRecords:
 
 
 def _build_not_found_error(id_: str) -> NotFound:
-    return NotFound(f"there is no execution {id_!r}", "see `coterie workflow list`")
+    return NotFound(f"there is no execution {id_!r}", "see `coterie list`")
 
 
 def _format_candidates(rows: Sequence[Row]) -> str:

@@ -120,7 +120,7 @@ class ResultFiles:
 def _build_missing_file_error(cid: str) -> JournalDamaged:
     return JournalDamaged(
         f"the file of a large result is missing: {cid}",
-        "restore it next to the journal from a backup, or run the step again with `coterie workflow rerun`",
+        "restore it next to the journal from a backup, or run the step again with `coterie rerun`",
     )
 
 

@@ -163,9 +163,7 @@ class ExecutionDirectories:
                     f"source tree {cid} is no longer stored on this machine", "submit the workflow again"
                 ) from None
             except BadMessage as error:
-                raise BadSource(
-                    str(error), "upload a tar file in the format that `coterie workflow submit` creates"
-                ) from None
+                raise BadSource(str(error), "upload a tar file in the format that `coterie submit` creates") from None
             finally:
                 remove_tree(staging_dir)
 

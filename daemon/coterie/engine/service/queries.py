@@ -229,7 +229,7 @@ class ExecutionQueries:
         if row is None or row.state != "completed":
             state = "pending" if row is None else row.state
             raise NoResult(
-                f"step {step} has no result: it is {state}", f"to see why, run: coterie workflow explain {id_} {step}"
+                f"step {step} has no result: it is {state}", f"to see why, run: coterie explain {id_} {step}"
             )
         head = {"schema": "coterie.step-result/1", "execution": record.id, "step": step}
         result = to_plain_json_bytes(self._journal.result(record.id, position) or b"null")

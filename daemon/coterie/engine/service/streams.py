@@ -242,7 +242,7 @@ class ExecutionStreams:
             if not follow or self._queries.find(record.id).state in RUN_ENDED:
                 status = "is pending" if row is None else f"is {row.state}"
                 raise NoOutputYet(
-                    f"step {step} has no output: it {status}", f"to see why, run: coterie workflow explain {record.id}"
+                    f"step {step} has no output: it {status}", f"to see why, run: coterie explain {record.id}"
                 )
             await watcher.wait()
 

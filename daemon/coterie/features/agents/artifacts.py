@@ -40,7 +40,7 @@ def read_artifact(client: Client, run: RunDocument, name: str, file: str) -> str
     exist, and UserError if the artifact is too large or corrupt.
     """
     sizes = {artifact["name"]: int(artifact["size_bytes"]) for artifact in client.artifacts(run["run"])["artifacts"]}
-    download_hint = f"download it: coterie workflow download {shorten_run_id(run['run'])}"
+    download_hint = f"download it: coterie download {shorten_run_id(run['run'])}"
     if name not in sizes:
         raise NotFound(f"the run has no artifact {name!r}", suggest_names(name, list(sizes)))
     if sizes[name] > ARTIFACT_BYTES_MAX:
@@ -79,7 +79,7 @@ def _format_listing(run: RunDocument, name: str, entries: dict[str, int]) -> str
 
 def _format_file(file: str, size: int, content: bytes, run: str) -> str:
     """Quote the beginning of a text file."""
-    download = f"coterie workflow download {run}"
+    download = f"coterie download {run}"
     if b"\0" in content:
         return f"{quote_name(file)} is a binary file ({size:,} bytes); download it: {download}"
     lines = quote_lines(content.decode(errors="replace").splitlines())

@@ -104,7 +104,7 @@ def suggest_next_call(run: RunDocument) -> str:
     name = shorten_run_id(run["run"])
     failed = [job["id"] for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]
     if run["status"] not in FINISHED_STATUSES and is_waiting_for_approval(run):
-        return f"a person must approve the run: coterie workflow approve {name}"
+        return f"a person must approve the run: coterie approve {name}"
     if pauses := list_pauses(run):
         job = pauses[0]["job"]
         return (

@@ -207,6 +207,6 @@ def _require_run(run_document: RunOrExecutionDocument) -> RunDocument:
     if is_execution(run_document):
         raise UserError(
             f"{run_document['id']} is a local engine execution, which these tools do not support",
-            f"inspect it with: coterie workflow status {run_document['id']}",
+            f"inspect it with: coterie status {run_document['id']}",
         )
     return run_document

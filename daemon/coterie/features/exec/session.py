@@ -6,7 +6,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.cli.render.formatting import format_local_time
+from coterie.cli.render.output import print_for_scripts, print_json, print_message, print_success
 from coterie.client.calls.client import Client
 from coterie.features.exec.options import Options
 from coterie.features.exec.outcome import DeliveryOptions, conclude, format_resume
@@ -58,9 +59,9 @@ class Session:
         write_record(f"name {name}", self.delivery.destination)
         if self.as_json:
             print_json(registration)
-        print_message(
-            f"scheduled {name} with the current files; its next run is at {registration['schedules'][0]['next_at']}"
-        )
+        next_at = registration["schedules"][0]["next_at"]
+        outlook = f"its next run is at {format_local_time(next_at)}" if next_at else "no date matches its schedule"
+        print_success(f"scheduled {name} with the current files; {outlook}")
         print_message(f"for its latest output: coterie exec --resume {name}")
         print_message(f"to stop it: coterie workflow unregister {name}")
         return 0
@@ -95,11 +96,11 @@ class Session:
             if self.as_json:
                 print_json(run)
             else:
-                print_raw(run_id)
-            print_message(f"for its output: {format_resume(run_id)}")
+                print_for_scripts(run_id)
+            print_success(f"submitted the command; for its output: {format_resume(run_id)}")
             return 0
         try:
-            print_message(f"run {run_id[:RUN_CHARS_SHOWN]}")
+            print_message(f"waiting for run {run_id[:RUN_CHARS_SHOWN]}")
             run = wait_for_run(self.client, run_id)
         except KeyboardInterrupt:
             self.client.cancel(run_id, "it was interrupted")

@@ -168,7 +168,7 @@ class PullRequestSync:
             decision, request = await request_approval(self.workflows, self.recorder, events[0])
             if decision == "pending" and request is not None:
                 what = "is from a fork; to run" if pull_request["state"] == "open" else _CLOSED_FORK
-                notice = f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
+                notice = f"pull request #{number} {what} {head[:7]}: coterie approve {request.id}"
                 self._hold(number, HeldPullRequest(pull_request, activities, "", notice, request.id))
             if decision == "rejected":
                 self.workflows.reasons.decline_all(f"{PULL_PREFIX}{number}", head, "the fork's commit was not approved")

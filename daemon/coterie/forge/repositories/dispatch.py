@@ -68,7 +68,7 @@ class DispatchCause:
     has_unconfirmed_actor: bool = False
     person: Person | None = None
     upstream_people: tuple[str, ...] = ()
-    subject: str = field(default_factory=generate_nonce)
+    subject: str = field(kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,7 @@ class Dispatcher:
         self, person: Person, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]
     ) -> RunId:
         """Like `dispatch`, but never through the poller: the member that vouches for a person must write the op."""
-        cause = DispatchCause((self.sync.replica.me,), person.login, person.id, person=person)
+        cause = DispatchCause((self.sync.replica.me,), person.login, person.id, person=person, subject=generate_nonce())
         return await self.dispatch_here(repository_id, DispatchRequest(path=path, ref=ref, inputs=inputs), cause)
 
     async def dispatch_here(self, repository_id: str, request: DispatchRequest, cause: DispatchCause) -> RunId:

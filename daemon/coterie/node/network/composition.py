@@ -38,6 +38,7 @@ from coterie.node.network.connections.table import ConnectionTable
 from coterie.node.network.connections.targets import DialTargets
 from coterie.node.network.discovery.dht import DhtDiscovery
 from coterie.node.network.discovery.kad_lookups import METHOD as DHT
+from coterie.node.network.discovery.kad_lookups import list_dht_nodes
 from coterie.node.network.discovery.mdns import METHOD as MDNS
 from coterie.node.network.discovery.mdns import MdnsDiscovery
 from coterie.node.network.discovery.membership_handshake import MembershipHandshake
@@ -238,7 +239,7 @@ def make_components(node: Node, blocks: Blocks) -> NetworkServices:
         methods.append(DiscoveryMethod(MDNS, MethodPriority.MDNS, mdns.find_peers))
     if settings.ipfs_nodes:
         methods.append(IpfsNodes(settings.ipfs_nodes, node.rng))
-    if settings.public or settings.ipfs_nodes:
+    if settings.public or list_dht_nodes(node):
         dht = DhtDiscovery(node, handshake)
         components.append(dht)
         methods.append(DiscoveryMethod(DHT, MethodPriority.DHT, dht.find_peers))

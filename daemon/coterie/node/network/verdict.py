@@ -47,7 +47,8 @@ def build_verdict(
     paths = diagnose_paths(report, others, local_peer, is_joining=is_joining)
     # A peer that is joining, or that has lost its relay, needs only outbound connections.
     has_lost_relay = reach == "nearby" and bool(find_missing_relays(report.connections.unreached))
-    own = () if is_joining or has_lost_relay else _find_reach_problems(reach, report)
+    is_loopback_enough = reach == "nobody" and bool(report.connections.members)  # as in a testnet
+    own = () if is_joining or has_lost_relay or is_loopback_enough else _find_reach_problems(reach, report)
     troubles = (*own, *_find_membership_problems(report, others, paths), *find_limited_relays(report, others))
     return Verdict(reach, _describe_reach(reach, report), troubles)
 

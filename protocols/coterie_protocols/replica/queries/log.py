@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.event import Frontier
+from coterie_protocols.clock.event import Event, Frontier
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.history.pruning import Pruner, PruningBlocker
@@ -57,6 +57,18 @@ class LogQueries:
     def has_events(self, cids: Iterable[Cid]) -> bool:
         """Return whether all of these events have been accepted, and therefore their ancestors too."""
         return all(map(self._clock.has_event, cids))
+
+    def list_recent(self, limit: int) -> list[Event]:
+        """Return the newest stored events, each before its parents."""
+        pending = {head.cid: head for head in self._clock.heads}
+        events: list[Event] = []
+        while pending and len(events) < limit:
+            newest = max(pending.values(), key=lambda header: (header.lamport, header.time_ms))
+            del pending[newest.cid]
+            if event := self._clock.load_event(newest.cid):
+                events.append(event)
+                pending |= {parent.cid: parent for parent in map(self._clock.header, newest.parents) if parent}
+        return events
 
     def get_author_bytes(self, author: PeerId) -> int:
         """Return the total size of one author's events."""

@@ -157,14 +157,14 @@ def check_decision(
     """Raise UserError if the local peer, or the request's person, cannot approve or reject the task."""
     task, approver = request.task, request.person or me
     if run is None or task not in run.specs:
-        raise NotFound(f"no such task: {task!r}", "see: coterie workflow list")
+        raise NotFound(f"no such task: {task!r}", "see: coterie list")
     gate = get_gate(run.specs[task])
     if gate is None:
-        raise UserError(f"{task} is not waiting for approval", f"see: coterie workflow status {run.id}")
+        raise UserError(f"{task} is not waiting for approval", f"see: coterie status {run.id}")
     if not may_decide(run, gate, approver):
         name = request.person.login if request.person else "this machine"
         message = f"{name} may not approve {task}: it is not an approver of the environment "
-        raise NotAllowed(message + ", ".join(gate.environments), f"see: coterie workflow status {run.id}")
+        raise NotAllowed(message + ", ".join(gate.environments), f"see: coterie status {run.id}")
     if gate.prevents_self_review and not request.reject and is_initiator(approver, initiators):
         raise NotAllowed(SELF_REVIEW_DENIED, "ask another approver")
     if not authority.has_role(me, "work"):
@@ -172,7 +172,7 @@ def check_decision(
             "this machine cannot approve because it does not have the work role", "ask an admin for the work role"
         )
     if status := run.get_view(task, authority).status:
-        raise UserError(f"{task} has already finished: {status}", f"run it again: coterie workflow rerun {run.id}")
+        raise UserError(f"{task} has already finished: {status}", f"run it again: coterie rerun {run.id}")
 
 
 def format_decision(request: "ApprovalDecided") -> str:

@@ -307,7 +307,7 @@ class Claimer:
         check_decision(run, request, me, state.authority, list_all_initiators(run, state) if run else ())
         claim = self.claim_immediately((request.run, request.task))
         if claim is None:
-            hint = f"check the run's status and try again in a moment: coterie workflow status {request.run}"
+            hint = f"check the run's status and try again in a moment: coterie status {request.run}"
             raise TryLater(f"{request.task} is not currently waiting for approval", hint)
         if not request.reject:
             self.held.approvals[request.run, request.task, claim.attempt] = request

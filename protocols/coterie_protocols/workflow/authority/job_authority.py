@@ -84,6 +84,11 @@ class JobAuthority:
         return self.is_trusted and not self.is_shadow and not self.has_unconfirmed_owner
 
     @property
+    def is_restricted(self) -> bool:
+        """Whether the jobs lack something that those of an ordinary push or submission have."""
+        return not self.gets_credentials or self.is_debug or bool(self.denied) or self.cache_access != FULL_CACHE_ACCESS
+
+    @property
     def reads_shared_actions(self) -> bool:
         """Whether the run can use the private actions and workflows that are shared with its repository."""
         return self.origin != "fork"

@@ -6,9 +6,9 @@ from typing import Final
 
 import yaml
 
-from coterie_protocols.workflow.model import Position
+from coterie_protocols.workflow.model import Position, Problem
 from coterie_protocols.workflow.syntax.yaml_nodes import MappingEntry, Scalar
-from coterie_protocols.workflow.syntax.yaml_text import LINE_BREAK, START, YamlProblem
+from coterie_protocols.workflow.syntax.yaml_text import LINE_BREAK, START, YamlProblem, decode_text_untrusted
 
 _INDENTATION_HINT: Final = "; check that this line is indented consistently with the lines before it"
 _HINTS: Final = {
@@ -30,6 +30,19 @@ _UNICODE_SPACES: Final = "\xa0\u1680\u2000-\u200b\u202f\u205f\u3000\ufeff"
 _UNICODE_SPACE_IN_SYNTAX: Final = re.compile(f"^(?: *|[ -]*[\\w.'\"-]+: *)([{_UNICODE_SPACES}])", re.MULTILINE)
 MERGE_KEY_ERROR: Final = "merge keys (<<) are not supported; list the keys explicitly"
 _UNICODE_SPACE: Final = re.compile(f"[{_UNICODE_SPACES}]")
+
+
+def find_syntax_problem(source: str | bytes) -> Problem | None:
+    """Return the likely cause for a file that another reader has rejected, if it lies in the syntax."""
+    try:
+        text = decode_text_untrusted(source)
+        list(yaml.parse(text, yaml.CSafeLoader))
+    except YamlProblem as error:
+        return error.problem
+    except yaml.YAMLError as error:
+        return diagnose_yaml_error(error, text).problem
+    stray = _find_stray_text(LINE_BREAK.split(text))
+    return Problem(*stray) if stray else None
 
 
 def diagnose_yaml_error(error: yaml.YAMLError | UnicodeError, text: str) -> YamlProblem:

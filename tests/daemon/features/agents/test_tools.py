@@ -170,7 +170,7 @@ async def test_wait_ends_when_the_run_finishes_or_times_out(daemon: FakeDaemon):
 
 async def test_wait_ends_when_approval_is_required(daemon: FakeDaemon):
     daemon.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("ship", "waiting", approvers=(PEER,)),))
-    assert (await call_tool("wait_for_run", run=RUN)).endswith("approve the run: coterie workflow approve abcdefghijkl")
+    assert (await call_tool("wait_for_run", run=RUN)).endswith("approve the run: coterie approve abcdefghijkl")
 
 
 async def test_submits_workflow_text_with_inputs(daemon: FakeDaemon):
@@ -239,7 +239,7 @@ async def test_status_lists_the_members(daemon: FakeDaemon):
 
 
 async def test_errors_include_a_hint(daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
-    assert "hint: list them with `coterie workflow list`" in await call_failing_tool("get_run", run="zzz")
+    assert "hint: list them with `coterie list`" in await call_failing_tool("get_run", run="zzz")
     assert "greater than or equal to 1" in await call_failing_tool("get_logs", run=RUN, lines=0)
     monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "nobody"))
     assert "start it with `coterie up -d`" in await call_failing_tool("get_status")
@@ -261,9 +261,9 @@ def local_run(monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.Ca
 async def test_shows_a_local_run_without_a_daemon():
     response = await call_tool("wait_for_run", run="last")
     assert '- job "a": failure' in response
-    assert "coterie workflow run --resume" in response.splitlines()[-1]
+    assert "coterie run --resume" in response.splitlines()[-1]
     assert "| hello" in (await call_tool("get_logs", run="last")).splitlines()
-    assert "coterie workflow run --resume last" in await call_failing_tool("rerun", run="last")
+    assert "coterie run --resume last" in await call_failing_tool("rerun", run="last")
 
 
 async def test_called_jobs_replace_their_caller(daemon: FakeDaemon) -> None:

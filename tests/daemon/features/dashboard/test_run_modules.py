@@ -401,7 +401,7 @@ FOR_PEOPLE = register_script(
         ("reason", "waiting for approval by desk or @ada for prod: coterie approve abc123"),
         ("why", "waiting for approval by desk for prod: coterie approve abc123"),
         ("title", "Document: coterie approve abc123"),
-        ("hint", "see: coterie workflow status abc123"),
+        ("hint", "see: coterie status abc123"),
         ("hint", "check `coterie peer list`"),
         ("hint", "ask another approver"),
     ],

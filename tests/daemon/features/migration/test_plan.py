@@ -37,7 +37,9 @@ async def plan(world: World, step: str = "plan", **options) -> dict:
 
 
 def test_the_plan_knows_what_the_relay_can_write() -> None:
-    assert {scope for route in ROUTES if route.level == "write" for scope in route.scopes} == RELAYED_SCOPES
+    forwarded = {scope for route in ROUTES if route.level == "write" for scope in route.scopes}
+    answered_here = {"actions"}
+    assert forwarded | answered_here == RELAYED_SCOPES
 
 
 async def test_each_reason_has_a_remedy_that_removes_it(world: World, capsys) -> None:

@@ -129,7 +129,7 @@ async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
     await harness.poll()
     await harness.poll()
     (request,) = harness.replica.runs.all
-    assert f"coterie workflow approve {request.id}" in harness.service.list_repositories()[0].problem
+    assert f"coterie approve {request.id}" in harness.service.list_repositories()[0].problem
     await harness.peer.node.decide(request.id, next(iter(request.specs)), True, "")
     await harness.poll()
     assert (len(harness.list_plans()), harness.service.list_repositories()[0].problems) == (1, ())

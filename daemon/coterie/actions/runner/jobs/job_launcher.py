@@ -28,6 +28,7 @@ from coterie.actions.runner.jobs.job_trace import UNKNOWN_IMAGES
 from coterie.actions.runner.jobs.proxies import find_proxy_credentials, withhold_proxy_credentials
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, select_added_variables
 from coterie.actions.runner.jobs.sandboxes import Sandboxes, complete_isolation
+from coterie.actions.runner.jobs.setup_lines import describe_setup
 from coterie.actions.runner.jobs.task_access import grant_task_access
 from coterie.actions.runner.jobs.tool_cache import link_tool_caches
 from coterie.actions.runner.jobs.volumes import add_mounts, grant_volumes
@@ -43,7 +44,6 @@ from coterie.actions.sandbox.isolation.token_files import find_token_files
 from coterie.actions.sandbox.workspace import link_repository_name
 from coterie.formats.log_lines import IMAGE_LINE_PREFIX
 from coterie.system.disk import compute_default_job_disk
-from coterie.system.machine import explain_architecture
 from coterie_protocols.names import INTERNET_ONLY_LABEL, OFFLINE_LABEL
 from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
@@ -106,27 +106,11 @@ class JobLauncher:
             reason = request.cancellation.reason or format_timeout(minutes)
             log.handle_line(f"The job was cancelled while it waited for the sandbox: {reason}")
             return JobOutcome("cancelled", reason)
-        if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
-            caches = authority.describe_caches(request.cache_access)
-            names = request.config.task.requesters or request.config.submission.git.actor
-            requested = f"; requested by {names}" if names else ""
-            log.handle_line(f"Authority: {authority.describe()}; {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         if INTERNET_ONLY_LABEL in request.job.labels and online:
             isolation = await self.sandboxes.add_firewall(isolation, settings)
         isolation = await complete_isolation(isolation.for_image() if request.image else isolation, settings, online)
         is_strict = isolation.confinement.is_strict
-        log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
-        if notice := explain_architecture(request.job.labels):
-            log.handle_line(notice)
-        if authority.origin and not is_strict and request.config.task.owners:
-            log.handle_line("This machine allows untrusted code outside the strict sandbox (`untrusted_isolation`).")
-        if isolation.problem:
-            log.handle_line(
-                f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
-            )
-        elif isolation.loss:
-            log.handle_line(f"Weaker sandbox: {isolation.loss}. Fix: {isolation.remedy}")
         workspace, masker, trace = request.config.workspace, request.config.masker, request.config.trace
         store = GuardedArtifactStore(request.store, masker, request.cache_access, request.debugger, trace)
         confinement = replace(
@@ -134,6 +118,8 @@ class JobLauncher:
             devices=gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics),
             awaits_paths=isolation.level != "host",
         )
+        for text in describe_setup(request, authority, isolation, confinement):
+            log.handle_line(text)
         if mounts:
             confinement = await trio.to_thread.run_sync(add_mounts, confinement, mounts, abandon_on_cancel=True)
         if request.image is not None:
@@ -162,7 +148,6 @@ class JobLauncher:
             engine.install_client(workspace)
             installations = link_tool_caches(workspace, settings.isolation.tool_caches)
             link_repository_name(workspace, request.config.submission.git.repository)
-            log.handle_line(f"Network: {confinement.network_description}")
             if confinement.awaits_paths:
                 await processes.send_paths(engine.confinement)
                 if not confinement.overlay_dirs and request.image is None:

@@ -3,8 +3,10 @@
 Source: actions/runner, src/Runner.Worker/FileCommandManager.cs.
 """
 
+import os
 import signal
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -28,6 +30,7 @@ from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_use import JobStepFailed, StepEffects
 from coterie.actions.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, LimitExceeded, SupervisorLost
 from coterie.actions.sandbox.output_reader import OutputListener, TimeSlicer
+from coterie.formats.log_lines import NO_CHECKOUT_HINT
 
 CommandRunner = Callable[[JobCommand, OutputListener], Awaitable[Exit]]
 
@@ -87,9 +90,19 @@ async def run_process(
         hints = (*reader.explanations, *recommend_image(missing, job.definition.labels, is_in_image))
         for hint in hints:
             step.write(hint)
+        if not hints and _lacks_checkout(step):
+            step.write(NO_CHECKOUT_HINT)
         raise JobStepFailed(" ".join((_describe_exit(exit_), *hints)), already_logged=True)
     if (failure := reader.failure or failure) is not None:
         raise JobStepFailed(failure, already_logged=True)
+
+
+def _lacks_checkout(step: StepContext) -> bool:
+    if any("checkout" in (other.uses or "").lower() for other in step.job.definition.steps):
+        return False
+    with suppress(OSError), os.scandir(step.job.config.workspace.source) as entries:  # a step may have removed it
+        return next(entries, None) is None
+    return False
 
 
 def to_shell_exit_code(exit_: Exit) -> int:

@@ -197,7 +197,7 @@ def find_local_run(name: str) -> LocalRun:
     """Return a run by ID, unique ID prefix or `last`. Raise NotFound if there is no single match."""
     matches = find_matching_runs(name)
     if not matches and name == "last":
-        raise NotFound(f"no local runs in {get_runs_dir()} yet", "run a file: coterie workflow run FILE")
+        raise NotFound(f"no local runs in {get_runs_dir()} yet", "run a file: coterie run FILE")
     if not matches:
         raise NotFound(
             f"no run ID in {get_runs_dir()} starts with {name!r}",

@@ -21,7 +21,7 @@ export function Page({ query }) {
           <${TableHead} names=${["Status", "Workflow", "Steps", "Started", "Duration"]} />
           <tbody>${data.executions.map((execution) => html`<${Row} key=${execution.id} execution=${execution} />`)}</tbody>
         </table>`
-      : html`<${EmptyState} command="coterie workflow submit words.yml">
+      : html`<${EmptyState} command="coterie submit words.yml">
           No executions yet. Submit a Python workflow or a <code>coterie: 1</code> file:<//>`}`;
 }
 

@@ -14,6 +14,7 @@ export function Page({ hash }) {
   const { data, error } = useLiveQuery("/v1/members", (change) => change.coterie);
   const { data: network } = useLiveQuery("/v1/network", (change) => change.coterie);
   const { data: status } = useLiveQuery("/v1/status", (change) => change.coterie);
+  const { data: polled } = useLiveQuery("/v1/repositories", (change) => change.coterie);
   const [searchText, setSearchText] = useState("");
   const selected = hash.slice(1);
   useEffect(() => document.getElementById(selected)?.scrollIntoView({ block: "center" }), [selected, Boolean(data)]);
@@ -26,7 +27,7 @@ export function Page({ hash }) {
       ? html`<form class="filters" role="search" onSubmit=${(event) => event.preventDefault()}><label>Search
           <input type="search" value=${searchText} placeholder="name, label or ID" onInput=${(event) => setSearchText(event.target.value)} /></label></form>`
       : null}
-    <${Table} key=${searchText} data=${data} searchText=${searchText.toLowerCase()} selected=${selected} relayed=${network?.report.relay?.peers ?? []} />
+    <${Table} key=${searchText} data=${data} searchText=${searchText.toLowerCase()} selected=${selected} pollers=${polled?.repositories.map((repository) => repository.polled_by) ?? []} relayed=${network?.report.relay?.peers ?? []} />
     ${status?.roles.includes("admin")
       ? html`<section class="quiet-text">
           <p>To add a machine, run this command and follow its output:</p><${Command} text="coterie invite" />
@@ -37,7 +38,7 @@ export function Page({ hash }) {
 /**
  * Machines whose name, labels or ID contain `searchText`. A matching `selected` machine is exempt from the row limit.
  */
-function Table({ data, searchText, selected, relayed }) {
+function Table({ data, searchText, selected, pollers, relayed }) {
   const [showAll, setShowAll] = useState(false);
   const timeBefore = useTimeBefore(data);
   const { members } = data;
@@ -45,9 +46,9 @@ function Table({ data, searchText, selected, relayed }) {
   const matches = useMemo(() => sortMembers(members).filter((member) => getSearchableText(member).includes(searchText)), [members, searchText]);
   const visible = matches.filter((member, index) => showAll || index < VISIBLE_ROWS_MAX || member.peer === selected);
   return html`<table>
-      <${TableHead} names=${["Machine", "State", "Slots", "Resources", "Labels", "Connection"]} />
+      <${TableHead} names=${["Machine", "State", "Slots", "Roles", "Labels", "Version", "Connection"]} />
       <tbody>${visible.map((member) => html`<${Row} key=${member.peer} member=${member} seenAt=${timeBefore(member.seen_s)}
-        common=${common} relayed=${relayed} isSelected=${member.peer === selected} />`)}</tbody>
+        common=${common} isPoller=${pollers.includes(member.name)} relayed=${relayed} isSelected=${member.peer === selected} />`)}</tbody>
     </table>
     <${ShowMore} remaining=${matches.length - visible.length} onPress=${() => setShowAll(true)} />`;
 }
@@ -66,17 +67,23 @@ function formatTotals(members) {
   return `${online.length} of ${formatCount(members.length, "machine")} online, ${sum("free").toLocaleString("en")} of ${formatCount(sum("slots"), "slot")} free`;
 }
 
-function Row({ member, seenAt, common, relayed, isSelected }) {
+function Row({ member, seenAt, common, isPoller, relayed, isSelected }) {
   const wasSeen = !isOnline(member) && member.seen_s !== null;
   return html`<tr id=${member.peer} class=${isSelected ? "chosen" : ""}>
     <td class="wide"><${Details} member=${member} /></td>
     <td><${State} member=${member} />
       ${wasSeen ? html`<div class="quiet-text">last seen <${RelativeTime} at=${seenAt} /></div>` : null}</td>
     <td>${renderSlots(member)}</td>
-    <td class="capacity">${member.capacity && member.roles.includes("work") ? html`<${Capacity} ...${member.capacity} />` : null}</td>
+    <td>${listDuties(member, isPoller).join(", ")}</td>
     <td><${Labels} labels=${member.labels} common=${common} /></td>
+    <td data-label="version">${member.version}</td>
     <td>${renderConnection(member, relayed)}</td>
   </tr>`;
+}
+
+function listDuties(member, isPoller) {
+  const duties = { admin: member.roles.includes("admin"), server: member.roles.includes("server"), voter: member.is_voter, poller: isPoller };
+  return Object.keys(duties).filter((name) => duties[name]);
 }
 
 const State = ({ member }) =>
@@ -101,10 +108,9 @@ function Capacity({ cpus, cpus_reserved, memory, memory_reserved, gpus, gpus_res
     <div class="quiet-text">${formatGib(disk_free)} GiB disk free, load ${load_percent}%</div>`;
 }
 
-/** A machine's labels, with those that not all machines share emphasized. */
-const Labels = ({ labels, common }) => html`
-  ${labels.filter((label) => !common.includes(label)).map((label) => html`<span key=${label} class="own-label">${label}</span>`)}
-  <span class="quiet-text">${labels.filter((label) => common.includes(label)).join(", ")}</span>`;
+/** The labels that distinguish a machine. `offline` would read as its state. */
+const Labels = ({ labels, common }) =>
+  labels.filter((label) => !common.includes(label) && label !== "offline").map((label) => html`<span key=${label} class="own-label">${label}</span>`);
 
 function renderConnection(member, relayed) {
   if (member.state === "self") return null;
@@ -120,6 +126,8 @@ function Details({ member }) {
     <dl>
       <dt>ID</dt><dd><code>${peer}</code></dd>
       <dt>Roles</dt><dd>${roles.join(", ") || "none"}</dd>
+      <dt>Labels</dt><dd>${member.labels.join(", ") || "none"}</dd>
+      ${member.capacity && roles.includes("work") ? html`<dt>Resources</dt><dd class="capacity"><${Capacity} ...${member.capacity} /></dd>` : null}
       <dt>Addresses</dt><dd>${addresses.length ? addresses.map((multiaddr) => html`<code key=${multiaddr}>${multiaddr} </code>`) : "unknown"}</dd>
       ${ahead ? html`<dt>Clock skew</dt><dd>${formatDuration(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}</dd>` : null}
     </dl>

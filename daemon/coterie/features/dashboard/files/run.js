@@ -60,8 +60,8 @@ function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
     <${Failures} run=${run} failed=${failed} steps=${steps} />
     ${row?.breakage ? html`<section aria-labelledby="breakage"><h2 id="breakage">What changed</h2><${Breakage} row=${row} /></section>` : null}
     ${Object.keys(row?.inputs ?? {}).length && !isAsking ? html`<section aria-labelledby="inputs"><h2 id="inputs">Inputs</h2><${Request} row=${row} /></section>` : null}
-    ${run.ended_at ? null : html`<${Waiting} run=${run} row=${row} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
     <${PendingDeployments} run=${run} />
+    ${run.ended_at ? null : html`<${Waiting} run=${run} row=${row} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
     <${Approvals} run=${run} commit=${row?.head} />
     <${Annotations} run=${run} jobs=${[...steps].filter(([id]) => !reportedIds.has(id))} />
     <${Jobs} run=${run} steps=${steps} getPeerName=${getPeerName} />

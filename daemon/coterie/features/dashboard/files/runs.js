@@ -111,9 +111,9 @@ function Row({ row, maySubmit, showsRepository }) {
       ${ACTIVE_STATUSES.includes(row.status) ? html`<p class="quiet-text">${formatProgress(row.shown_jobs ?? row.jobs)}</p>` : null}
     </td>
     <td class="origin"><${Trigger} row=${row} showsRepository=${showsRepository} /></td>
-    <td class="when"><${RelativeTime} at=${row.submitted_at} /></td>
-    <td class="when"><${Duration} from=${row.submitted_at} to=${row.ended_at} /></td>
-    <td class="does"><${Actions} row=${row} maySubmit=${maySubmit} /></td>
+    <td class="when" data-label="started"><${RelativeTime} at=${row.submitted_at} /></td>
+    <td class="when" data-label=${row.ended_at ? "took" : "for"}><${Duration} from=${row.submitted_at} to=${row.ended_at} /></td>
+    <td class="does">${row.awaits_approval ? html`<a href=${buildJobPath(row.run)}><b>Review</b></a> ` : null}<${Actions} row=${row} maySubmit=${maySubmit} /></td>
   </tr>`;
 }
 

@@ -2,7 +2,7 @@
 
 import { get, post, useLiveQuery } from "./api.js";
 import { IS_REMOTE, navigate } from "./router.js";
-import { RelativeTime, Button, EmptyState, TableHead, ErrorMessage, Status, html, buildJobPath, useMaySubmit, useRef, useState } from "./components.js";
+import { RelativeTime, Button, EmptyState, TableHead, ErrorMessage, Status, html, buildJobPath, shortenRepository, useMaySubmit, useRef, useState } from "./components.js";
 import { Form } from "./forms.js";
 
 const MANUAL_EVENT = "workflow_dispatch";
@@ -23,11 +23,21 @@ export function Page() {
           No workflows are registered. Register one with a schedule or event triggers:<//>`}`;
 }
 
+// A repository's workflow is registered as REPOSITORY:PATH. Any other has the name that its user gave it.
+const OF_REPOSITORY = /^(.+):\.\w+\/workflows\/(.+)$/;
+
+function getTitle({ name, title }) {
+  const match = OF_REPOSITORY.exec(name);
+  return match ? title || match[2] : name;
+}
+
+const getRepository = ({ name }) => shortenRepository(OF_REPOSITORY.exec(name)?.[1] ?? "");
+
 function Row({ workflow, maySubmit }) {
   const next = workflow.schedules.map((schedule) => schedule.next_at).filter(Boolean).sort()[0];
   const events = workflow.events.filter((event) => event !== "schedule" && event !== MANUAL_EVENT);
   return html`<tr>
-    <td class="wide"><b>${workflow.name}</b></td>
+    <td class="wide" title=${workflow.name}><b>${getTitle(workflow)}</b> <span class="quiet-text">${getRepository(workflow)}</span></td>
     <td>
       ${workflow.schedules.map(({ cron, timezone }) => html`<div key=${cron}>
         <code>${cron}</code> <span class="quiet-text">${timezone}</span></div>`)}
@@ -56,8 +66,8 @@ function RunButton({ workflow }) {
     dialog.current.showModal();
   };
   return html`<${Button} onPress=${onPress}>Run now<//>
-    <dialog ref=${dialog} aria-label="Run ${workflow.name}">
-      <h2>Run ${workflow.name}</h2>
+    <dialog ref=${dialog} aria-label="Run ${getTitle(workflow)}">
+      <h2>Run ${getTitle(workflow)}</h2>
       <${Form} schema=${buildSchema(inputs)} button="Run" onSubmit=${(values) => startWorkflow(workflow, stringifyValues(values))}>
         <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
       <//>

@@ -78,6 +78,7 @@ class ChangeSummary:
     """The login of the person who dispatched or reran the run."""
     pull_request: int = 0
     pull_request_title: str = ""
+    is_rollback: bool = False
 
     @property
     def branch(self) -> str:
@@ -97,10 +98,13 @@ class ChangeSummary:
         """A one-line description of the change."""
         outcome = "succeeded" if self.is_revision and self.result == "fixed" else _OUTCOMES[self.result]
         label = " (provisional)" if self.is_provisional else ""
+        subject = f"Rollback of {self.title}" if self.is_rollback else self.title
+        if self.repository:
+            subject = f"{'/'.join(self.repository.split('/')[-2:])}: {subject}"
         if self.pull_request:  # its title comes last, because any contributor can choose it
             title = f": {self.pull_request_title}" if self.pull_request_title else ""
-            return f"{self.title} {outcome} on pull request #{self.pull_request}{label}{title}"
-        return f"{self.title} {outcome}{f' on {self.branch}' if self.branch else ''}{label}"
+            return f"{subject} {outcome} on pull request #{self.pull_request}{label}{title}"
+        return f"{subject} {outcome}{f' on {self.branch}' if self.branch else ''}{label}"
 
 
 @dataclass(frozen=True, slots=True)

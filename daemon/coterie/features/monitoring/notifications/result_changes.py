@@ -148,7 +148,7 @@ class ResultChangeTracker:
         if result is None or (self.runs.get_ended_ms(run) or 0) < self.since_ms:
             return None
         subject, order = build_subject(run.origin), _get_order(run)
-        if not self.scope.matches(subject):
+        if not self.scope.matches(subject) or (result == "fixed" and _precedes_failure(run, subject, self.runs)):
             return None
         notified = get_notified_result(subject, self.notes, self.runs)
         last_order, previous_result = self._last.get(subject) or notified
@@ -160,6 +160,23 @@ class ResultChangeTracker:
             return None
         self._last_changed[subject] = order
         return ResultChange(subject, id_, result, is_revision=order == last_order or result == "cancelled")
+
+
+def _precedes_failure(run: Run, subject: WorkflowSubject, runs: RunQueries) -> bool:
+    """Return whether a run repeats an old commit, as a rollback does, while the newest one still fails."""
+    if run.origin is None or run.origin.rerun is None:
+        return False
+    first_order = _get_order(runs.get_original(run))
+    results: dict[tuple[RunOrder, RunOrder], str] = {}
+    for other in reversed(runs.all):
+        if other.id == first_order[1]:
+            break
+        if other.origin and not other.origin.is_trial and build_subject(other.origin) == subject:
+            status = get_reported_status(other, runs)
+            order = _get_order(runs.get_original(other))
+            if status in ("success", "failure") and order > first_order:
+                results[order, _get_order(other)] = status
+    return bool(results) and results[max(results)] == "failure"
 
 
 def get_notified_result(

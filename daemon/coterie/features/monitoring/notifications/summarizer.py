@@ -14,6 +14,7 @@ from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, ext
 from coterie.cluster.interface import RunViews
 from coterie.cluster.overview.commits import CommitInfo, read_commit
 from coterie.cluster.overview.run_index import parse_pull_request
+from coterie.cluster.runs.rollbacks import is_rollback
 from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
 from coterie.features.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob
 from coterie.features.monitoring.notifications.result_changes import ResultChange, WorkflowSubject, build_subject
@@ -62,6 +63,10 @@ class RunDetails:
         if run is None or run.origin is None:
             raise NotFound(f"run {id_} not found")
         return build_subject(run.origin)
+
+    def is_rollback(self, id_: RunId) -> bool:
+        run = self.runs.get(id_)
+        return run is not None and is_rollback(run, self.runs)
 
     async def fetch_commit(self, id_: RunId) -> CommitInfo:
         """Return the commit of a run, which is empty if no online member has the run's plan."""
@@ -114,6 +119,7 @@ class ChangeSummarizer:
             ),
             jobs_left_out=max(0, len(failed) - JOBS_MAX),
             is_provisional=run.finality == "provisional",
+            is_rollback=self.details is not None and self.details.is_rollback(change.run),
             is_revision=change.is_revision,
             commit=sanitize_line(commit.head),
             commit_url=commit.url,

@@ -24,5 +24,5 @@ def build_dead_link_page(run: str, *, has_sign_in: bool) -> HTMLResponse:
     if has_sign_in:
         advice = f'<a href="/sign-in?next=/runs/{escape(run)}">Sign in to see the run</a>'
     else:
-        advice = f"On a machine of the coterie, run <code>coterie workflow status {escape(run)}</code>"
+        advice = f"On a machine of the coterie, run <code>coterie status {escape(run)}</code>"
     return HTMLResponse(_PAGE.format(advice=advice), HTTPStatus.NOT_FOUND)

@@ -8,7 +8,6 @@ from coterie.cluster.triggers.workflow_runs import build_workflow_run_event, com
 from coterie.cluster.workflow_modes import get_file_name, read_modes, runs_here
 from coterie.features.host import FeatureHost
 from coterie.features.relay.records.call import Document
-from coterie.forge.check_names import read_workflow_name
 from coterie.forge.repositories.names import build_name_prefix
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import TryLater
@@ -45,7 +44,6 @@ class History:
     """The asynchronous methods raise UserError or BadMessage."""
 
     host: FeatureHost
-    _names: BoundedCache[Cid, str] = field(default_factory=lambda: BoundedCache(CACHED_MAX))
     _documents: BoundedCache[tuple[RunId, str], Document] = field(default_factory=lambda: BoundedCache(CACHED_MAX))
 
     async def list_workflows(self, repository: Repository) -> list[Workflow]:
@@ -63,10 +61,7 @@ class History:
             provenance = listener.git.provenance
             if provenance is None or not provenance.is_fetched or provenance.repository_id != repository.id:
                 continue
-            if (blob := registration.op.workflow) not in self._names:
-                workflow = await self.host.registry.fetch_workflow(registration)
-                self._names.put(blob, read_workflow_name(workflow.text).strip())
-            names[listener.file] = self._names.get(blob) or listener.file
+            names[listener.file] = listener.title or listener.file
             if DISPATCH in registration.op.events:
                 dispatchable.add(listener.file)
         modes = read_modes(node, repository.id)

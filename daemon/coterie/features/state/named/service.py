@@ -121,7 +121,7 @@ class NamedService:
         """Return why the running jobs of a run cannot get or save their states, by job."""
         run = self._node.runs.get(run_id)
         if run is None:
-            raise NotFound(f"no run {run_id}", "see: coterie workflow list")
+            raise NotFound(f"no run {run_id}", "see: coterie list")
         problems: dict[str, str] = {}
         for spec in list(run.specs.values()):
             if spec.state and self._node.runs.get_task_state(run, spec.id).phase == "claimed":

@@ -19,6 +19,7 @@ from coterie.node.network.discovery.kad_lookups import (
     LookupConnections,
     ResponseCallback,
     is_lan_dht,
+    list_dht_nodes,
     open_lookup_connections,
 )
 from coterie.node.network.discovery.kademlia import KadKind, KadMessage, RoutingTable
@@ -61,7 +62,7 @@ class DhtDiscovery:
     def __init__(self, node: Node, handshake: MembershipHandshake) -> None:
         self._node = node
         self._handshake = handshake
-        self._local = is_lan_dht(node.settings)
+        self._local = is_lan_dht(node)
         self._protocol = LOCAL_PROTOCOL if self._local else PROTOCOL
         self._table = RoutingTable(node.peer_id)
         self._lookups = DhtLookups(node, self._table, local=self._local)
@@ -99,9 +100,14 @@ class DhtDiscovery:
         self._cooldown_until, self._reset_event = now + self._cooldown_s, self._node.neighbors.reset_event
 
     async def run(self) -> None:
-        """Run until cancelled."""
+        """Run until cancelled, or until every configured node has turned out to be a member."""
+        await self._repeat_rounds()
+        self._node.reporters.dht = None
+        self._progress.set()  # for good, so that `find_peers` no longer waits
+
+    async def _repeat_rounds(self) -> None:
         backoff_s, due, advertised = 0.0, trio.current_time(), self._get_advertised_state()
-        while True:
+        while self._node.settings.public or list_dht_nodes(self._node):
             if self._requested.is_set() or trio.current_time() >= due or advertised != self._get_advertised_state():
                 requested = self._requested.is_set()
                 self._requested, self._searching, advertised = trio.Event(), True, self._get_advertised_state()

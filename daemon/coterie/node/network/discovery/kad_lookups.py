@@ -18,6 +18,7 @@ from coterie.node.network.addresses import (
     is_global,
     parse_dialable_untrusted,
 )
+from coterie.node.network.bootstrap.methods import extract_peer_id
 from coterie.node.network.connections.links import PeerSession
 from coterie.node.network.discovery.kademlia import (
     MESSAGE_BYTES_MAX,
@@ -227,9 +228,16 @@ def _was_dialed(session: PeerSession) -> bool:
     return any(link.connection.muxed_conn.is_initiator for link in session.links)
 
 
-def is_lan_dht(settings: NetworkSettings) -> bool:
+def list_dht_nodes(node: Node) -> list[str]:
+    """Return the configured addresses that may be DHT servers. No member is one."""
+    members = {node.peer_id, *node.members()}
+    others = (address for address in node.settings.bootstrap if extract_peer_id(address) not in members)
+    return [*node.settings.ipfs_nodes, *others]
+
+
+def is_lan_dht(node: Node) -> bool:
     """Return whether all configured bootstrap nodes have non-global addresses."""
-    ips = [extract_ip(address) for address in settings.ipfs_nodes]
+    ips = [extract_ip(address) for address in node.settings.ipfs_nodes or list_dht_nodes(node)]
     return bool(ips) and all(ip is not None and not is_global(ip) for ip in ips)
 
 
