@@ -69,6 +69,22 @@ def test_daemons_rediscover_each_other_after_kubo_restarts(tmp_path: Path) -> No
             wait_until_peer_connected(two)
 
 
+@pytest.mark.daemons
+def test_a_node_in_bootstrap_connects_daemons_without_the_public_network(tmp_path: Path) -> None:
+    init_coterie(tmp_path / "one", "pair")
+    with kubo_node(tmp_path / "kubo") as node:
+        settings = {"public_network": False, "bootstrap": [node.address]}
+        one, two = (DaemonProcess(tmp_path / name, settings=settings) for name in ("one", "two"))
+        with kill_on_exit(one, two):
+            one.start().wait_until_ready()
+            join(tmp_path / "two", one.run_command("invite").stdout.strip(), "two", (), 2)
+            one.stop()
+            one.listen = "/ip4/127.0.0.2/tcp/0"  # the invitation's address no longer works
+            one.start().wait_until_ready()
+            two.start().wait_until_ready()
+            wait_until_peer_connected(one)
+
+
 def wait_until_peer_connected(daemon: DaemonProcess) -> None:
     """Wait until the daemon is connected to the other member."""
     started_at = time.monotonic()

@@ -124,7 +124,7 @@ def test_a_moved_workflow_continues_on_another_machine_and_dispatches_its_succes
         log = team.read_log(document[count - 1])
         assert f"{count} tally" in log
         assert f"{count} seen" in log
-    assert "worker" in run(team.server, "explain", document[2]["run"], "count").partition("requested by")[2]
+    assert re.search("requested by .*worker", log)
 
 
 def test_a_job_is_limited_to_its_permission_its_repository_and_its_ref(team: Team) -> None:

@@ -122,7 +122,8 @@ def test_joining_with_a_recovery_key_suggests_creating_a_new_one(
 ) -> None:
     key = init("--json").json()["recovery_key"]
     stderr = run_command(capsys, "join", key, "--data-dir", str(tmp_path / "other")).err
-    assert ("roles: admin" in stderr, "coterie recovery new" in stderr) == (True, True)
+    assert "an admin" in stderr
+    assert "coterie recovery new" in stderr
 
 
 def test_joining_with_a_new_key_says_how_to_remove_the_old_one(init: Cli, tmp_path: Path, capsys) -> None:

@@ -37,11 +37,11 @@ def test_suggests_the_intended_command(typed: str, meant: str, capsys: pytest.Ca
 @pytest.mark.parametrize(
     ("typed", "usage"),
     [
-        (["logs"], "coterie logs [OPTIONS] RUN [JOB]"),
+        (["logs"], "coterie logs [OPTIONS] [RUN] [JOB]"),
         (["ps"], "coterie ps [OPTIONS]"),
         (["start"], "coterie start [OPTIONS]"),
         (["submit"], "coterie submit [OPTIONS] [FILE]"),
-        (["run", "view"], "coterie run view [OPTIONS] RUN"),
+        (["run", "view"], "coterie run view [OPTIONS] [RUN]"),
         (["node", "status"], "coterie node status [OPTIONS]"),
         (["help", "cancel"], "coterie cancel [OPTIONS] RUN"),
     ],

@@ -1,6 +1,7 @@
 """Tests for the commands that control executions: their requests, output and errors."""
 
 import json
+import re
 from collections.abc import Generator
 from pathlib import Path
 from typing import Any
@@ -60,7 +61,7 @@ def test_each_command_sends_its_request(
     result = cli("workflow", *arguments)
     assert (result.code, result.out) == (0, f"{EX_2 if verb == 'rerun' else EX}\n")
     assert api.commands == [(f"/v1/executions/{EX}/{verb}", body)]
-    assert "coterie workflow" in result.err
+    assert re.search("coterie (watch|resume) ex-", result.err)
     assert cli("workflow", *arguments, "--json").json()["schema"] == "coterie.execution/1"
 
 

@@ -182,7 +182,7 @@ def test_names_are_completed(api: FakeExecutionApi, tmp_path: Path) -> None:
             **os.environ,
             "COTERIE_SOCKET": str(path),
             "_COTERIE_COMPLETE": "bash_complete",
-            "COMP_WORDS": "coterie status ex",
+            "COMP_WORDS": "coterie workflow status ex",
             "COMP_CWORD": "3",
         }
         code = "from coterie.cli.main import coterie; coterie(prog_name='coterie')"

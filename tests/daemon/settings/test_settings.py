@@ -151,8 +151,8 @@ def test_all_errors_are_reported_with_their_locations(tmp_path: Path, monkeypatc
     ("text", "expected"),
     [
         (b"- a\n- b\n", ":1: must be a mapping with one `key: value` per line"),
-        (b"name: [\n", ":2: invalid YAML"),
-        (b"\x00\xff\xfe\x01", ": invalid YAML: the file contains invalid characters"),
+        (b"name: [\n", ":2:1: invalid YAML"),
+        (b"\x00\xff\xfe\x01", ":1:2: the file is not valid UTF-8"),
         (b"name: a\n\nname: b\n", ":3: duplicate key `name`, first set on line 1"),
         (b"name: !!python/object:os.system x\n", ":1: invalid YAML"),
         (b"config: /x\n", ":1: unknown setting `config`"),
@@ -397,3 +397,17 @@ def test_parses_retention_settings(tmp_path: Path) -> None:
     )
     assert "`keep.disk`: `101%` exceeds 100%" in _get_error(keep={"disk": "101%"})
     assert "`keep`: must be a map like {days: 30, disk: 20%}, or `all`" in _get_error(keep="some")
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        ("name:\u00a0a\nslots: 1\n", "no-break space"),
+        ("pause:\n\ton_battery: true\n", "tab"),
+        ("```yaml\nslots: 1\n```\n", "Markdown"),
+    ],
+)
+def test_a_pasted_file_gets_the_errors_of_a_workflow(tmp_path: Path, text: str, cause: str) -> None:
+    path = tmp_path / "coterie.yaml"
+    path.write_text(text)
+    assert cause in _get_error(path).removeprefix(str(path))

@@ -1,14 +1,12 @@
-"""The paths of GitHub's hosted runners. Job helpers import this module, so it must stay quick to load."""
+"""The paths of GitHub's hosted runners. The fork server imports this module, so it imports not even `typing`."""
 
-from typing import Final
-
-HOSTED_HOME: Final = "/home/runner"
-HOSTED_SUPPORT: Final = f"{HOSTED_HOME}/work/_coterie"
-HOSTED_TOOL_CACHE: Final = "/opt/hostedtoolcache"
-SHADOWED_TOOL_CACHE: Final = "/home/.hostedtoolcache"
+HOSTED_HOME = "/home/runner"
+HOSTED_SUPPORT = f"{HOSTED_HOME}/work/_coterie"
+HOSTED_TOOL_CACHE = "/opt/hostedtoolcache"
+SHADOWED_TOOL_CACHE = "/home/.hostedtoolcache"
 """Where a job with fixed paths sees the machine's own HOSTED_TOOL_CACHE, which the job's tool cache covers."""
-DOCKER_SOCKET: Final = "/run/docker.sock"
-ENGINE_RUNTIME_DIR: Final = "/run/user/65535/engine"
+DOCKER_SOCKET = "/run/docker.sock"
+ENGINE_RUNTIME_DIR = "/run/user/65535/engine"
 """Where a job's own container engine keeps its sockets, locks and network namespaces.
 
 The AppArmor profile of pasta lets it open namespaces only below /run/user/UID, with any UID. No user can have this one.

@@ -145,7 +145,8 @@ def _print_advice(membership: "MembershipRecord", settings: "Settings | None") -
         print_message("to take no jobs while this machine is on battery: coterie config set pause.on_battery true")
     if membership.used_recovery_key:
         print_message(
-            "that recovery key is now used up; once the daemon is running, create another: coterie recovery new"
+            "the recovery key makes this machine an admin, and is now used up; "
+            "once the daemon is running, create another: coterie recovery new"
         )
     if not click.get_current_context().params.get("detach"):
         print_message(f"next: coterie up -d{format_location_options()}")

@@ -135,7 +135,8 @@ async def test_secret_with_embedded_control_characters_is_masked(harness: Runner
     records = harness.blobs.get_path(result.steps).read_text()
     assert "it is ***" in records
     assert "log ***\x1b[0m ***" in harness.log.lines
-    output = "\n".join([harness.log.text.partition("##[endgroup]")[2], records, repr(result)])
+    after_script = harness.log.text.partition("##[group]Run ")[2].partition("##[endgroup]")[2]
+    output = "\n".join([after_script, records, repr(result)])
     assert "t0ken" not in output
     assert not result.outputs
 

@@ -61,7 +61,7 @@ async def run_script(harness: RunnerHarness, script: str, job: str = "") -> str:
     steps = "- run: |\n" + "".join(f"    {line}\n" for line in script.strip().splitlines())
     result = await harness.run(harness.make_task(make_single_job_workflow(steps, job=job)))
     assert result.status == "success", harness.log.text
-    return harness.log.text.partition("##[endgroup]")[2]
+    return harness.log.text.partition("##[group]Run ")[2].partition("##[endgroup]")[2]
 
 
 def filter_existing(paths: list[str]) -> list[str]:

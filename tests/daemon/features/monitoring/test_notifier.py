@@ -89,7 +89,7 @@ async def test_a_failure_is_sent_promptly_and_recorded(tmp_path, autojump_clock)
         await trio.sleep(600)
     ((sent_at, message),) = target.messages
     assert sent_at - started_at == pytest.approx(BATCH_WINDOW_S, abs=1)
-    assert (message.title, message.coterie, message.machine) == ("ci.yml failed on main", "home", "here")
+    assert (message.title, message.coterie, message.machine) == ("acme/app: ci.yml failed on main", "home", "here")
     assert [(change.run, change.result) for change in message.changes] == [(run, "failed")]
     notes = {note.text for note in harness.peer_harness.replica.state.get_notes(TOPIC).values()}
     assert notes == {str(STARTED_MS), f"failed {run}"}
@@ -102,7 +102,7 @@ async def test_a_malformed_note_is_ignored(tmp_path, autojump_clock):
     target = FakeTarget()
     async with run_notifier(ServiceHarness(tmp_path, history), target):
         await trio.sleep(600)
-    assert target.titles == ["ci.yml failed on main"]
+    assert target.titles == ["acme/app: ci.yml failed on main"]
 
 
 @pytest.mark.slow
@@ -172,7 +172,7 @@ async def test_another_member_takes_over_when_sending_fails(tmp_path, autojump_c
             nursery.start_soon(other.run)
             await trio.sleep(600)
             nursery.cancel_scope.cancel()
-    assert target.titles == ["ci.yml failed on main"]
+    assert target.titles == ["acme/app: ci.yml failed on main"]
     assert len(unreachable.errors) == 8
 
 

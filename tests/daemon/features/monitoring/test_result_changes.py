@@ -200,3 +200,12 @@ def test_a_reported_result_that_becomes_cancelled_is_reported_once():
     assert history.find_changes() == []
     history.add_run("next", "failure", 2_000)
     assert history.find_changes() == [("next", "failed")]
+
+
+def test_a_rollback_does_not_fix_the_newest_commit():
+    history = History()
+    history.add_run("good", "success", 1_000)
+    history.add_run("bad", "failure", 2_000)
+    history.add_run("rollback", "success", 3_000, rerun=Rerun(history.names["good"], 2))
+    history.add_run("fix", "success", 4_000)
+    assert history.find_changes() == [("bad", "failed"), ("fix", "fixed")]

@@ -95,7 +95,7 @@ async def test_a_job_that_never_ran_shows_its_reason():
 
 async def test_a_fixed_workflow_needs_no_explanation():
     change = await summarize(make_job_view("test"), result="fixed")
-    assert (change.heading, change.jobs) == ("ci.yml is fixed on main", ())
+    assert (change.heading, change.jobs) == ("acme/app: ci.yml is fixed on main", ())
 
 
 @pytest.mark.parametrize(
@@ -105,9 +105,10 @@ async def test_a_fixed_workflow_needs_no_explanation():
         (CommitInfo(), "failed on pull request #7"),
     ],
 )
-async def test_a_pull_request_is_named_by_its_number_and_title(commit, heading):
+@pytest.mark.parametrize("prefix", ["", "Rollback of "])
+async def test_a_pull_request_is_named_by_its_number_and_title(commit, heading, prefix):
     daemon, subject = FakeDaemon(), SUBJECT._replace(ref="refs/pull/7/merge")
     daemon.run_views = {RUN: replace(make_run_view(RUN, "failure", ()), event="pull_request", workflow="CI")}
-    details = Mock(fetch_commit=AsyncMock(return_value=commit), get_url=str)
+    details = Mock(fetch_commit=AsyncMock(return_value=commit), get_url=str, is_rollback=lambda _: bool(prefix))
     change = await ChangeSummarizer(daemon, str, details).summarize(ResultChange(subject, RunId(RUN), "failed"))
-    assert build_change_notification("1", "home", "desk", [change], 0, 0).title == f"CI {heading}"
+    assert build_change_notification("1", "home", "desk", [change], 0, 0).title == f"acme/app: {prefix}CI {heading}"

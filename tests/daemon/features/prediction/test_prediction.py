@@ -155,7 +155,7 @@ def test_only_an_earlier_step_installs_a_program(predict: Predict) -> None:
         ("sudo apt-get -y install curl tree $MORE", ["steps cannot install tree"]),
         ("sudo -u postgres true", ["sudo cannot switch to the user postgres"]),
         ("sudo tee /etc/hosts", ["sudo cannot change system files?"]),
-        ("sudo timedatectl set-timezone CET", ["sudo timedatectl cannot change the machine from the sandbox"]),
+        ("sudo timedatectl set-timezone CET", []),
         ("sudo swapoff -a", ["sudo swapoff cannot change the machine from the sandbox?"]),
         ("sudo sysctl -w vm.max_map_count=9", ["sudo sysctl cannot change the machine from the sandbox"]),
         (

@@ -129,7 +129,8 @@ def test_the_tools_of_the_machine_do_not_matter_in_an_image(workflow: Path, tmp_
     settings = Settings(container_engine="none", data_dir=tmp_path)
     assert [check.name for check in check_workflows(settings, None)] == ["workflow tool"]
     JobImageStore(tmp_path / JOB_IMAGES_DIR).publish(ImageIndex({"ubuntu-latest": "id"}))
-    assert [check.level for check in check_workflows(settings, None)] == ["ok"]
+    [check] = check_workflows(settings, None)
+    assert "the programs in the image of ubuntu-latest were not checked" in repr(check)
 
 
 @pytest.mark.needs_sandbox

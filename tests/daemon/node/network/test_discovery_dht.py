@@ -282,6 +282,7 @@ class ScriptedDiscovery(DhtDiscovery):
             settings=replace(SETTINGS, public=True),
             aliases=SimpleNamespace(current=Aliases((), ())),
             addresses=SimpleNamespace(get_multiaddrs=tuple),
+            members=tuple,
             neighbors=Neighbors(),
             reporters=Reporters(),
             rng=SimpleNamespace(uniform=max),  # Disables jitter.

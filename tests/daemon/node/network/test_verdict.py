@@ -57,7 +57,13 @@ def make_cgnat_report() -> NetworkReport:
 @pytest.mark.parametrize(
     ("report", "reach", "how", "fix"),
     [
-        (make_report(LOOPBACK), "nobody", "only from this machine", "set `listen`"),
+        (make_report(LOOPBACK), "nobody", "only from this machine", ""),
+        (
+            replace(make_report(LOOPBACK), connections=ConnectionsReport((), 0)),
+            "nobody",
+            "only from this machine",
+            "set `listen`",
+        ),
         (
             make_report(LOCAL),
             "nearby",

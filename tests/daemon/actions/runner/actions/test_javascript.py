@@ -190,3 +190,12 @@ async def test_reports_a_missing_entry_point(harness: RunnerHarness) -> None:
 
 def test_inputs_become_environment_variables() -> None:
     assert build_input_variables({"who to greet": "a", "Who-2": "b"}) == {"INPUT_WHO_TO_GREET": "a", "INPUT_WHO-2": "b"}
+
+
+@needs_node
+async def test_an_action_has_zstd_on_a_machine_without_it(harness: RunnerHarness) -> None:
+    script = "zstd --quiet --version >/dev/null && echo packed | zstdmt | unzstd"
+    main = f"process.stdout.write(require('child_process').execSync('{script}'))"
+    steps = "- {uses: ./greet, env: {PATH: /nowhere}}"
+    await harness.run_with_files({**GREET, "greet/main.js": main}, steps)
+    assert "packed" in harness.log.lines

@@ -372,7 +372,7 @@ async def test_masked_values_never_reach_the_log(harness: RunnerHarness) -> None
   name: Use ${{ steps.s.outputs.leak }}
 """
     result = await harness.run(harness.make_task(make_single_job_workflow(steps, job=job)))
-    after = harness.log.text.partition("##[endgroup]")[2]
+    after = harness.log.text.partition("##[group]Run ")[2].partition("##[endgroup]")[2]
     assert "hunter22" not in after
     assert "the password is ***" in harness.log.lines
     assert harness.reported_steps[1] == "Use ***"
@@ -441,3 +441,9 @@ def test_docker_hint_says_what_the_job_engine_lacks() -> None:
     assert build_failure_hints(confinement) == {}
     (explanation,) = set(build_failure_hints(confinement, "apt install crun").values())
     assert "apt install crun" in explanation
+
+
+@pytest.mark.parametrize(("script", "is_hinted"), [("cat scrape.py", True), ("touch a; false", False), ("true", False)])
+async def test_a_failure_in_an_empty_workspace_names_the_checkout(harness: RunnerHarness, script, is_hinted) -> None:
+    await harness.run(harness.make_task(make_single_job_workflow(f"- run: '{script}'")))
+    assert ("actions/checkout" in harness.log.text) == is_hinted
