@@ -157,7 +157,7 @@ def _check_submitter(policy: Policy, facts: TaskFacts) -> str:
     denied = [owner for owner in facts.owners if _is_denied(policy.submitters, owner)]
     if not denied:
         return ""
-    subject = "its submitter" if denied[0] == facts.owners[0] else "the member that registered its workflow"
+    subject = "its submitter" if denied[0] == facts.owners[0] else "the machine that registered or requested it"
     return f"{subject} is not allowed by `submitters`"
 
 

@@ -115,7 +115,7 @@ class Reader:
             del machine.variables[command.removeprefix("unset ")]
             return ""
         filled = re.sub(r"\b[A-Z_]+\b", lambda word: self.placeholders.get(word[0], word[0]), command)
-        if export := re.fullmatch(r'export (\w+)=(\S+|".*")', filled):
+        if export := re.fullmatch(r"export (\w+)=(\S+)", filled):
             machine.variables[export[1]] = machine.run(f"printf %s {export[2]}").stdout
             return ""
         prompts = [line for line in expected.splitlines() if line.endswith("[Y/n]:")]

@@ -33,6 +33,19 @@ jobs:
           expect() { [[ $(cat) = *"$1"* ]]; }
           set -x; ${{ inputs.script }}
 """
+DOWNLOADER = """
+on: {workflow_dispatch: {inputs: {id: {}}}}
+jobs:
+  allowed:
+    runs-on: worker
+    permissions: {actions: read}
+    steps: &steps
+      - uses: actions/download-artifact@v4
+        with: {run-id: "${{ inputs.id }}", github-token: "${{ github.token }}"}
+        continue-on-error: true
+      - run: echo id=$GITHUB_RUN_ID
+  denied: {runs-on: worker, permissions: {}, steps: *steps}
+"""
 COUNTER = """
 name: %s
 on: [push, pull_request]
@@ -143,6 +156,7 @@ def test_a_job_is_limited_to_its_permission_its_repository_and_its_ref(team: Tea
         "test $(gh run list --created '<2020-01-01' --json name) = []",
         "test $(gh api --paginate 'repos/acme/bot/actions/runs?per_page=1' --jq .total_count | wc -l) = 2",
         "test $(gh cache list | wc -l) = 2",
+        "gh run list --json createdAt --jq '.[].createdAt | fromdate'",
         f"gh api repos/acme/bot/actions/runs/{foreign} |& expect 404",
         "gh cache delete --all |& expect 'actions: write'",
         "gh workflow run write -r main |& expect 'actions: write'",
@@ -156,6 +170,19 @@ def test_a_job_is_limited_to_its_permission_its_repository_and_its_ref(team: Tea
     )
     team.dispatch("write", f"script={'; '.join(checks)}", "--ref", "topic")
     team.dispatch("write", "script=gh cache delete --all; test $(gh cache list --json id) = []")
+
+
+def test_the_download_action_follows_the_same_rules(team: Team) -> None:
+    run(team.server, "repository", "add", team.create("files", downloader=DOWNLOADER))
+    log = team.dispatch("downloader", "id=123")
+    assert re.search("allowed .*has no run 123", log)
+    earlier = re.findall(r"id=(\d+)", log)[0]
+    log = team.dispatch("downloader", f"id={earlier}")
+    assert re.search("allowed .*Total of 0", log)
+    assert re.search("denied .*add `actions: read`", log)
+    file = team.clone("files").directory / WORKFLOWS / "downloader.yml"
+    submitted = json.loads(run(team.server, "submit", "--json", file))["run"]
+    assert "is a submitted, debug or shadow run" in team.dispatch("downloader", f"id={submitted}")
 
 
 def test_untrusted_runs_get_no_state_no_volume_and_no_dispatch(team: Team) -> None:

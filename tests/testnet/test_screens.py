@@ -25,7 +25,8 @@ def show(tmp_path_factory):
             run = json.loads(laptop.run("coterie --socket lab/peer-1/control.sock submit ci.yml --json").stdout)["run"]
             reader.run("laptop", "export COTERIE_SOCKET=$PWD/lab/peer-2/control.sock")
             reader.run("laptop", f"coterie watch --final {run}")
-            yield lambda command: reader.run("laptop", f"coterie {command}").replace(run, "RUN")
+            reader.placeholders["RUN"] = run
+            yield lambda command: reader.run("laptop", f"coterie {command}")
         finally:
             laptop.run("coterie testnet down --dir lab")
 
@@ -44,8 +45,7 @@ def test_the_newest_log_has_its_setup_folded(show) -> None:
 
 
 def test_a_reader_can_recompute_the_ranking_of_a_matrix(show) -> None:
-    run = show("list").split()[0]
-    _, *jobs = show(f"explain {run} test").split("✓ success")
+    _, *jobs = show("explain RUN test").split("✓ success")
     assert len(jobs) == 3
     for job in jobs:
         [job_hash] = re.findall(r"job hash (\w+)", job)
@@ -56,6 +56,14 @@ def test_a_reader_can_recompute_the_ranking_of_a_matrix(show) -> None:
             assert difference.bit_count() == int(distance)
         [rank] = re.findall(r"ranked (\d) of 2", job)
         assert "claimed" in rows[int(rank) - 1][2]
+
+
+def test_the_log_of_a_command_hides_how_it_was_started(show) -> None:
+    show("exec -- sh -c 'echo tested >&2'")
+    log = show("logs last")
+    assert "| tested" in log
+    assert "COTERIE_EXEC" not in log
+    assert "::" not in log
 
 
 def test_the_network_needs_no_fix(show) -> None:

@@ -44,6 +44,7 @@ def test_the_guide_to_the_testnet_works(tmp_path_factory: pytest.TempPathFactory
 def test_the_guide_to_the_control_socket_works(tmp_path_factory: pytest.TempPathFactory) -> None:
     with open_reader(tmp_path_factory.mktemp("socket")) as reader:
         reader.run("laptop", "coterie up -d")
+        reader.placeholders["VALUE"] = "$COTERIE_SOCKET"
         reader.follow("guides/control-socket.md", end="## Follow")
         reader.run("laptop", "coterie watch last")
         reader.placeholders["RUN"] = json.loads(reader.run("laptop", "coterie status last --json"))["run"]

@@ -149,6 +149,7 @@ class _JoinHandshake(NoPeerStore):
     def __init__(self, membership: MembershipRecord, bootstrap_peers: frozenset[PeerId]) -> None:
         self.activity = f"looking for a machine in {membership.coterie_name or 'the coterie'}"
         self.known_members = {*membership.contacts, *bootstrap_peers}
+        self._unconfirmed = self.known_members.difference(membership.contacts)
         self._membership = membership
         self._joining_peer = JoiningPeer(membership.coterie, membership.events[0])
         self._has_reached_member = False
@@ -159,8 +160,8 @@ class _JoinHandshake(NoPeerStore):
         await self._inbox_sender.send(stimulus)
 
     def members(self) -> set[PeerId]:
-        """Return the members known so far, including this peer."""
-        return self.known_members | {self._membership.peer}
+        """Return the members known so far, including this peer. A silent bootstrap peer may be an IPFS node."""
+        return (self.known_members - self._unconfirmed) | {self._membership.peer}
 
     def load_peers(self) -> tuple[KnownPeer, ...]:  # type: ignore[override]
         """Return the members listed in the invitation."""
@@ -177,6 +178,7 @@ class _JoinHandshake(NoPeerStore):
                     self.known_members.add(peer)
                     self._send_join_request(peer, network)
                 case FrameReceived(peer, data) if peer in self.known_members:
+                    self._unconfirmed.discard(peer)
                     self._handle_frame(peer, data, network)
                 case _:
                     pass

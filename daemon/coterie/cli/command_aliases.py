@@ -41,7 +41,8 @@ ALIASES: Final[Mapping[str, str]] = {
 """Maps the first one or two arguments to the equivalent command."""
 
 _SCHEDULE_ADVICE: Final = (
-    "to add one: coterie exec --cron CRON -- COMMAND; or coterie workflow register FILE; to list them: coterie workflow registered; "
+    "to add one: coterie exec --cron CRON -- COMMAND; or coterie workflow register FILE; "
+    "to list them: coterie workflow registered; "
     "to remove one: coterie workflow unregister NAME"
 )
 ADVICE: Final[Mapping[str, str]] = {
@@ -54,6 +55,7 @@ ADVICE: Final[Mapping[str, str]] = {
     **dict.fromkeys(("id", "whoami"), "for this machine's name and peer ID: coterie status"),
     **dict.fromkeys(("schedule", "cron"), _SCHEDULE_ADVICE),
     **dict.fromkeys(("map", "each", "parallel"), "to run a command for each line: coterie exec --each FILE -- COMMAND"),
+    **dict.fromkeys(("results", "output"), "for a command: coterie exec --resume RUN; for files: coterie download RUN"),
     "drain": "to stop this machine from taking jobs: coterie peer drain",
     "node": "to list machines: coterie peer list",
 }

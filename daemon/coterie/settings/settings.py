@@ -232,6 +232,9 @@ def _format_problem(
         source = file.locate(error["loc"])
     if error["type"] == "extra_forbidden":
         valid_keys = list(_list_keys(get_settings_model()))
+        if "." in name and name in valid_keys:
+            parent, _, child = name.partition(".")
+            return f"{source}: write `{name}` on two lines: `{parent}:`, and indented below it `{child}:`"
         suggestions = difflib.get_close_matches(name.lower().replace("-", "_"), valid_keys, n=1, cutoff=0.5)
         return f"{source}: unknown setting `{name}`" + (f"; did you mean `{suggestions[0]}`?" if suggestions else "")
     return f"{source}: `{name}`: {_format_reason(error)}"

@@ -20,3 +20,8 @@ def format_rfc3339(ms: int) -> str:
     """
     seconds, millis = divmod(min(max(ms, 0), YEAR_9999_MS), 1000)
     return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{millis:03}Z"
+
+
+def format_forge_time(ms: int) -> str:
+    """Format Unix milliseconds in whole seconds, as GitHub does. jq's `fromdate` accepts nothing else."""
+    return format_rfc3339(ms).partition(".")[0] + "Z"

@@ -22,6 +22,16 @@ def harness(tmp_path: Path) -> ServiceHarness:
     return ServiceHarness(tmp_path)
 
 
+def count_readable(store, run: str) -> int | None:
+    """Return None if the run is refused as unknown."""
+    try:
+        return len(store.list_run_artifacts(run))
+    except UserError as error:
+        if "artifacts_across_repositories" not in error.hint:
+            raise
+        return None
+
+
 async def read_artifact(harness: ServiceHarness, run: str, name: str) -> bytes:
     async with harness.service.open_artifact(run, name) as chunks:
         return b"".join([chunk async for chunk in chunks])
@@ -75,11 +85,11 @@ async def test_a_job_finds_only_runs_of_its_repository_by_their_exact_ids(
         runner.stores["build"].add_artifact(Artifact("built", harness.blobs.put(b"zipped"), 6))
         runner.finish("build", TaskResult("failure"))
         await harness.wait_for_status(run, "failure")
-        for started, (name, count) in enumerate((("vault", 1), ("app", 0)), 2):
+        for started, (name, count) in enumerate((("vault", 1), ("app", None)), 2):
             reader = await submit(name)
             await runner.wait_until_started(started)
             names = (run, str(to_numeric_id(run)), run[:-1], "9" * 5000)
-            assert [len(runner.stores["build"].list_run_artifacts(name)) for name in names] == [count, count, 0, 0]
+            assert [count_readable(runner.stores["build"], name) for name in names] == [count, count, None, None]
             runner.finish("build", TaskResult("failure"))
             await harness.wait_for_status(reader, "failure")
         assert harness.peer_harness.replica.runs.find_for_job(reader, run, crosses_repositories=True)
@@ -144,7 +154,7 @@ async def test_concurrent_overwrites_are_both_kept(tmp_path: Path, autojump_cloc
         assert contents == {b"test (a)", b"test (b)"}
 
 
-@pytest.mark.parametrize(("actor", "count"), [("ada", 1), ("dependabot[bot]", 0)])
+@pytest.mark.parametrize(("actor", "count"), [("ada", 1), ("dependabot[bot]", None)])
 async def test_only_trusted_jobs_read_across_repositories_even_if_an_older_poller_started_them(
     tmp_path: Path, actor: str, count: int, autojump_clock: MockClock
 ) -> None:
@@ -162,4 +172,4 @@ async def test_only_trusted_jobs_read_across_repositories_even_if_an_older_polle
         op = await harness.submitter.build_op(replace(REQUEST, git=git), None, provenance=provenance)
         await peer.node.submit(replace(op, facts=replace(op.facts, untrusted="")))
         await runner.wait_until_started(2)
-        assert len(runner.stores["build"].list_run_artifacts(run)) == count
+        assert count_readable(runner.stores["build"], run) == count

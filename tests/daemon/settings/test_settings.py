@@ -156,6 +156,7 @@ def test_all_errors_are_reported_with_their_locations(tmp_path: Path, monkeypatc
         (b"name: a\n\nname: b\n", ":3: duplicate key `name`, first set on line 1"),
         (b"name: !!python/object:os.system x\n", ":1: invalid YAML"),
         (b"config: /x\n", ":1: unknown setting `config`"),
+        (b"keep.days: 3\n", ":1: write `keep.days` on two lines"),
         (b"7: 1\n", ":1: unknown setting `7`"),
         (b"name: |\n  two\n  lines\n", ":1: `name`: "),
         (b"lease_s: .inf\n", ":1: `lease_s`: must be"),

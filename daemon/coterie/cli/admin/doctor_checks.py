@@ -36,7 +36,7 @@ from coterie.system.locations import get_default_data_dir, may_exist
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
 
-OPEN_FILES_WARN = 4096
+OPEN_FILES_WARN = 1024  # the usual default, and four times the limit on connections
 OPEN_FILES_FAIL = 256
 IMPORT_TIMEOUT_S = 60.0
 LIBP2P_IMPORT_SCRIPT = """

@@ -18,6 +18,13 @@ _MARKER_LINE: Final = re.compile(r"(\n(?:.{10}T.{12}Z.)?)(##\[.*)")
 _SETUP: Final = re.compile(
     rf"({re.escape(SETUP_GROUP)})(?:\n.{{{TIMESTAMP_CHARS}}}(?:Authority|Isolation|Network): .*)+"
 )
+_STAMP: Final = rf"\n.{{{TIMESTAMP_CHARS}}}"
+_PLUMBING: Final = re.compile(
+    rf'{_STAMP}exec "\$COTERIE_PYTHON" .*{_STAMP}shell: .*(?:{_STAMP}(?:env:|  \w+: .*))*'
+    rf"|{_STAMP}::(?:stop-commands::\*\*\*|\*\*\*::)$",
+    re.MULTILINE,
+)
+"""The script and the variables of a step that Coterie generated, and the lines that pause workflow commands."""
 LogPrinter = Callable[[str, str], None]
 """A callback that prints log lines: (job or step name, lines)."""
 
@@ -63,8 +70,9 @@ def make_log_printer(run: str, as_json: bool, timestamps: bool, width: int) -> L
 def _format_block(lines: str, timestamps: bool) -> str:
     """Format lines for display, each preceded by a newline. Lines with nothing to display are dropped."""
     text = f"\n{lines}"
-    if SETUP_GROUP in text and sys.stdout.isatty() and not timestamps:
+    if sys.stdout.isatty() and not timestamps:
         text = _SETUP.sub(r"\1 (folded; -t shows it)", text)
+        text = _PLUMBING.sub("", text)
     if "##[" in text:
         text = _MARKER_LINE.sub(_format_marker, text)
     time = f"\n{colorize('@', 'dim')} ".replace("@", r"\1") if timestamps else "\n"

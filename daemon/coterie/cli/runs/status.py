@@ -197,7 +197,7 @@ def print_run(
     elif run.get("is_shadow"):
         print_text(colorize("  shadow run; it skips the jobs that need secrets, environments or write access", "dim"))
     elif run.get("is_trial"):
-        print_text(colorize("  trial run with uncommitted changes; it is not a result of the branch", "dim"))
+        print_text(colorize("  trial run of local files; it is not the result of a branch", "dim"))
     if original := run.get("rerun_of"):
         print_text(colorize(f"  attempt {run['run_attempt']}: rerun of {shorten_run_id(original)}", "dim"))
     print_tests(tests)

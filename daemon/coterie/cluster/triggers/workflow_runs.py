@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from coterie.system.wall_clock import format_rfc3339
+from coterie.system.wall_clock import format_forge_time
 from coterie_protocols.names import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
@@ -53,9 +53,9 @@ def build_workflow_run_event(
         # GitHub lists only pull requests from the repository's own branches.
         "pull_requests": [_summarize(pull_request)] if isinstance(pull_request, dict) and is_own_branch else [],
         "html_url": f"{repository['html_url']}/commit/{head_sha}",  # the host has no page for the run itself
-        "created_at": format_rfc3339(origin.submitted_ms),
-        "run_started_at": format_rfc3339(origin.submitted_ms),
-        "updated_at": format_rfc3339(runs.get_ended_ms(run) or origin.submitted_ms),
+        "created_at": format_forge_time(origin.submitted_ms),
+        "run_started_at": format_forge_time(origin.submitted_ms),
+        "updated_at": format_forge_time(runs.get_ended_ms(run) or origin.submitted_ms),
         "actor": actor,
         "triggering_actor": build_user_payload(requester or git.actor),
     }

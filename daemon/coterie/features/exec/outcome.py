@@ -88,7 +88,7 @@ def _report_failures(run: "RunDocument", failures: "Sequence[Failure]") -> None:
         print_message(f"{format_count(len(failed), 'item')} failed")
     if len(failures) > len(failed):
         print_message(f"{format_count(len(failures) - len(failed), 'item')} did not finish")
-    print_message(f"for the log: coterie logs {run['run'][:RUN_CHARS_SHOWN]}")
+    print_message(f"for the log: coterie logs {run['run'][:RUN_CHARS_SHOWN]} --log-failed")
     print_message(f"to retry: {format_resume(run['run'])}")
 
 

@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from coterie.cluster.oidc_signers import list_signers
@@ -10,6 +10,7 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.authority.privileged_jobs import downloads_artifacts
 from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL, requests_identity, resolve_permissions
 from coterie_protocols.workflow.authority.trusted_publishing import needs_forge_identity
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission, Trigger
@@ -24,6 +25,7 @@ RELAYED_SCOPES: Final = frozenset(
 _BELONGS: Final = "that job belongs on the forge; to move the other jobs, put it in a separate file"
 _CODE_SCANNING: Final = "it uploads to GitHub's code scanning"
 _HOSTED_ACTIONS: Final = {"actions/deploy-pages": "it deploys to GitHub Pages", "github/codeql-action": _CODE_SCANNING}
+_REPOSITORY_OPTION: Final = re.compile(r"(?: -R| --repo|repos/)(.+)")
 _MERGE_COMMAND: Final = re.compile(r"\bgh +pr +merge\b")
 
 
@@ -65,6 +67,22 @@ def find_job_obstacles(
         if _MERGE_COMMAND.search(step.run or "") and mentions_token(token, repository.host_type):
             remedy = f"give that step a stored token as `GH_TOKEN`: {_store('MERGE', repository)}"
             yield "it merges pull requests with the forge's own token", remedy
+        if _downloads_with_stored_token(step, env, repository):
+            remedy = "give that step `github.token`, and its job the permission `actions: read`"
+            yield "it asks for earlier artifacts with a stored token, which sees only the forge's runs", remedy
+
+
+def _downloads_with_stored_token(step: Step, env: Mapping[str, str], repository: Repository) -> bool:
+    """A step that names another repository needs such a token."""
+    if not downloads_artifacts(step.run or step.uses or ""):
+        return False
+    option = _REPOSITORY_OPTION.search(step.run or "")
+    target = option[1] if option else step.with_.get("repo") or env.get("GH_REPO", "")
+    own_names = ("github.repository ", "github.repository}", "GITHUB_REPOSITORY", repository.full_name)
+    if target and not any(name in target for name in own_names):
+        return False
+    token = (env.get("GH_TOKEN") or env.get("GITHUB_TOKEN", "")) if step.run else step.with_.get("github_token", "")
+    return "secrets." in token and not mentions_token(token, repository.host_type)
 
 
 def find_token_warnings(submission: Submission, job: PlannedJob, repository: Repository) -> Iterator[str]:

@@ -127,8 +127,8 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
     for item in chosen:
         if any(downloads_artifacts(called.files[called.plan.file]) for called, _ in item.planned_jobs):
             yield (
-                f"{item.file} downloads artifacts, and will not find those of the forge's earlier runs; to continue "
-                "from them, see docs/guides/earlier-runs.md"
+                f"{item.file} downloads artifacts, and finds only those of its runs here, and only with "
+                "`github.token`; to continue from the forge's earlier runs, see docs/guides/earlier-runs.md"
             )
         if item.pushes_without_permission and not (item.has_own_secrets or handover.grants_write):
             yield (

@@ -66,7 +66,7 @@ class BlobArtifactStore:
         return _select_latest((*self.list_run_artifacts(self._run), *self.added_artifacts))
 
     def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
-        """Return the artifacts of any run, or nothing if the run is unknown."""
+        """Return the artifacts of any run. Raise UserError if the job may not read them."""
         artifacts = _select_latest(self._artifacts(run))
         self._artifact_sizes.update((artifact.blob, artifact.size_bytes) for artifact in artifacts)
         return artifacts

@@ -30,6 +30,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import RUN_CANCELLED
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.stimuli import ConditionEvaluated, JobBegun, TaskEnded, TaskResult
 
 RETURN_S_MAX: Final = 30.0
@@ -235,17 +236,32 @@ class RunningTasks:
     def _find_artifacts(self, task: StartTask, name: str) -> tuple[Artifact, ...]:
         """Return the artifacts of a run that a task may read, given its ID or the numeric ID that its steps see.
 
-        Raise UserError for another run that is tainted, since the reader may be privileged or may save a cache.
+        Raise UserError for any other run, so that a job never takes it for a run without artifacts.
         """
-        reader = task.run
-        crosses = self.artifacts_across_repositories and name != reader and self.plans.is_trusted(task)
-        run = self.replica.runs.find_for_job(reader, name, crosses_repositories=crosses)
-        if run is not None and run.id != reader and self.replica.runs.is_tainted(run):
+        runs = self.replica.runs
+        crosses = self.artifacts_across_repositories and name != task.run and self.plans.is_trusted(task)
+        run = runs.find_for_job(task.run, name, crosses_repositories=crosses)
+        if name == task.run:
+            return () if run is None else runs.get_artifacts(run)
+        if run is None:
+            raise UserError(
+                f"this repository has no run {name} in the coterie",
+                "for a run of the forge, use `gh run download`; a job can read the runs of other repositories only if "
+                "it is trusted and its machine sets artifacts_across_repositories: true",
+            )
+        if run.id != task.run and runs.is_tainted(run):  # the reader may be privileged or may save a cache
             raise UserError(
                 f"run {name} reused the artifacts or outputs of another ref, so other runs cannot read its artifacts",
                 "rerun all of its jobs, and set COTERIE_REUSE: false in the env of its workflow",
             )
-        return () if run is None else self.replica.runs.get_artifacts(run)
+        if not crosses and self._is_branch_result(runs.get(task.run)) and not self._is_branch_result(run):
+            raise UserError(f"run {name} is a submitted, debug or shadow run", "use a run that the repository started")
+        return runs.get_artifacts(run)
+
+    def _is_branch_result(self, run: Run | None) -> bool:
+        if run is None or run.origin is None or run.origin.is_trial:
+            return False
+        return self.replica.coterie.repositories.is_fetched(run)
 
     async def _execute(
         self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, store: BlobArtifactStore

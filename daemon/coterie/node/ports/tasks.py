@@ -22,7 +22,7 @@ class ArtifactStore(Protocol):
         ...
 
     def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
-        """Return the artifacts of another run, or nothing if the run is unknown."""
+        """Return the artifacts of another run. Raise UserError if the job may not read them."""
         ...
 
     def has_artifact(self, name: str) -> bool:

@@ -35,6 +35,7 @@ from support.cli_runner import CliResult, run_command
 from support.fake_forge.forge import make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
 from support.git_repository import WorkTree
+from support.nightly import mark_nightly
 from support.repository_harness import WORKFLOWS_DIR
 
 pytestmark = pytest.mark.slow
@@ -396,7 +397,10 @@ async def test_the_plan_reads_classic_rules_and_those_of_the_organization(world:
 
 
 @pytest.mark.parametrize("is_lasting", [False, pytest.param(True, marks=pytest.mark.nightly)])
-async def test_no_failed_request_of_a_move_leaves_a_workflow_nowhere(world: World, monkeypatch, is_lasting) -> None:
+@pytest.mark.parametrize("first", [0, *mark_nightly(range(1, 5))])
+async def test_no_failed_request_of_a_move_leaves_a_workflow_nowhere(
+    world: World, monkeypatch, is_lasting, first
+) -> None:
     """The request takes effect, but its answer is an error that is not retried. If that lasts, later ones have none."""
     monkeypatch.setattr("support.fake_forge.forge.WRITE_LIMITS", ())
     monkeypatch.setattr("coterie.forge.client.write_budget.WriteBudget.record", lambda *_, **__: None)
@@ -409,7 +413,7 @@ async def test_no_failed_request_of_a_move_leaves_a_workflow_nowhere(world: Worl
         reply = None if is_lasting and number > failing else handle(request)
         return reply if reply and number != failing else make_error_reply(400, "failed")
 
-    for failing in count():
+    for failing in count(first, 5):
         requests = count()
         world.github.handle_request = fail
         with suppress(UserError):

@@ -42,6 +42,22 @@ def test_the_plan_knows_what_the_relay_can_write() -> None:
     assert forwarded | answered_here == RELAYED_SCOPES
 
 
+async def test_a_workflow_stays_if_its_token_would_not_see_its_earlier_runs(world: World) -> None:
+    action = "{uses: dawidd6/action-download-artifact@v6, with: {github_token: '${{ secrets.%s }}', repo: '%s'}}"
+    command = "{run: 'gh run download %s', env: {GH_TOKEN: '${{ secrets.PAT }}'}}"
+    push_workflows(
+        world,
+        stored=build_workflow(action % ("PAT", "")),
+        own=build_workflow(action % ("GITHUB_TOKEN", "")),
+        foreign=build_workflow(action % ("PAT", "acme/other")),
+        script=build_workflow(command % "-R $GITHUB_REPOSITORY"),
+        remote=build_workflow(command % "--repo acme/other"),
+    )
+    view = await world.migrate("plan")
+    staying = {item.file for item in view.workflows if "earlier artifacts" in "".join(item.obstacles)}
+    assert staying == {"stored.yml", "script.yml"}
+
+
 async def test_each_reason_has_a_remedy_that_removes_it(world: World, capsys) -> None:
     login = "{uses: docker/login-action@v3, with: {registry: ghcr.io, password: '${{ secrets.%s }}'}}"
     push_workflows(

@@ -6,7 +6,7 @@ Source: actions/download-artifact, action.yml and src/download-artifact.ts; acti
 import os
 import re
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 import regex
@@ -20,6 +20,7 @@ from coterie.formats.artifact_file import check_artifact_name, compute_artifact_
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 from coterie_protocols.results import ARTIFACT_UNAVAILABLE
+from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL, has_permission, resolve_permissions
 
 _REFS_BEFORE_V5: Final = re.compile(
     r"v?[1-4](?:[.-].*)?|(?:"
@@ -30,10 +31,6 @@ _REFS_BEFORE_V5: Final = re.compile(
     r")[0-9a-f]{30}"
 )
 """The tags of all releases from v1 to v4, and most of their commits, since workflows often pin actions by commit."""
-_SCOPE_RULE: Final = (
-    "job can read only the runs of its own repository, unless it is trusted and its machine sets "
-    "artifacts_across_repositories: true"
-)
 _MISMATCH_POLICIES: Final = ("ignore", "info", "warn", "error")
 
 
@@ -82,16 +79,29 @@ def _is_current_run(call: ActionCall) -> bool:
     return get_input(call, "run-id") in ("", str(call.github.get("run_id") or ""))
 
 
+def _require_permission(call: ActionCall) -> None:
+    """Apply the declared `permissions` if the step passes the job's token. Those of another token are unknown."""
+    repository = call.submission.payload.get("repository")
+    is_private = isinstance(repository, Mapping) and repository.get("private")
+    token = get_input(call, "github-token")
+    if is_private and token and token == call.github.get("token"):
+        permissions = resolve_permissions(call.submission, str(call.github.get("job")), default=WRITE_ALL)
+        if not has_permission(permissions, "actions", "read"):
+            raise ActionFailed("Unable to download artifact(s) of another run: add `actions: read` to `permissions`")
+
+
 def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
     name, ids, pattern = get_input(call, "name"), get_input(call, "artifact-ids"), get_input(call, "pattern")
     run = get_input(call, "run-id")
     is_current_run = _is_current_run(call)
+    if not is_current_run:
+        _require_permission(call)
     try:
         available = call.store.list_artifacts() if is_current_run else call.store.list_run_artifacts(run)
     except UserError as error:
         raise ActionFailed(f"Unable to download artifact(s): {error.message}; {error.hint}") from None
     if not available and not is_current_run:
-        call.write(f"No artifacts of run {run} were found. A {_SCOPE_RULE}")
+        call.write(f"No artifacts of run {run} were found.")
     if name and ids:
         raise ActionFailed("Inputs 'name' and 'artifact-ids' cannot be used together. Please specify only one.")
     if name:
@@ -141,11 +151,7 @@ def _select_required(
     selected = [artifact for artifact in available if predicate(artifact)]
     if not selected:
         names = ", ".join(f"{artifact.name} (ID: {compute_artifact_id(artifact)})" for artifact in available)
-        advice = (
-            "; add the uploading job to this job's `needs`"
-            if _is_current_run(call)
-            else f" that this job may read; a {_SCOPE_RULE}"
-        )
+        advice = "; add the uploading job to this job's `needs`" if _is_current_run(call) else ""
         hint = f"the run has {names}" if names else f"the run has no artifacts{advice}"
         raise ActionFailed(f"Unable to download artifact(s): {error_message}; {hint}")
     return selected
@@ -179,9 +185,9 @@ DOWNLOAD_ARTIFACT: Final = BuiltInAction(
     enters_container=True,
     inputs=(
         *("name", "artifact-ids", "path", "pattern", "merge-multiple", "run-id"),
-        *("skip-decompress", "digest-mismatch"),
+        *("skip-decompress", "digest-mismatch", "github-token"),
     ),
-    unneeded={"github-token": "artifacts come from the coterie", "repository": "`run-id` identifies the run"},
+    unneeded={"repository": "`run-id` identifies the run"},
 )
 
 

@@ -43,6 +43,7 @@ _HOSTED_USER = "runner"
 _COMMAND_CHARS_MAX = 4096
 """As in sudo, SUDO_COMMAND is truncated, because the kernel limits the size of a variable."""
 _BIN_DIR = "/usr/bin"
+_ZONE_FILE = "/etc/localtime"
 _INIT_DIR = "/etc/init.d"
 _SUPPORTED_LOCALES = "/usr/share/i18n/SUPPORTED"
 _ENABLED_LOCALES = "/etc/locale.gen"
@@ -84,7 +85,7 @@ def _run_timedatectl(arguments: list[str]) -> int:
     if not os.path.isfile(source):
         return report_error("timedatectl", f"the time zone {zone} is not installed; check its name, or install tzdata")
     if REMEDY_VARIABLE in os.environ and may_change_machine():  # only a sandbox has a /etc of its own
-        return _run(["ln", "-sf", source, "/etc/localtime"])
+        return _run(["ln", "-sf", source, _ZONE_FILE])
     with open(os.environ["GITHUB_ENV"], "a") as file:
         print(f"TZ={zone}", file=file)
     print(f"timedatectl: {zone} applies from the next step")
@@ -161,6 +162,8 @@ def _run_sudo(arguments: list[str]) -> int:
     become_root()
     if os.path.basename(command[0]) == "locale-gen" and command[1:] and REMEDY_VARIABLE in os.environ:
         _enable_locales(command[1:])
+    if command[0] == "cp" and command[-1] == _ZONE_FILE and REMEDY_VARIABLE in os.environ:
+        command.insert(1, "--remove-destination")  # it links to a file of the machine's root
     return _exec(command)
 
 

@@ -174,7 +174,7 @@ def _precedes_failure(run: Run, subject: WorkflowSubject, runs: RunQueries) -> b
         if other.origin and not other.origin.is_trial and build_subject(other.origin) == subject:
             status = get_reported_status(other, runs)
             order = _get_order(runs.get_original(other))
-            if status in ("success", "failure") and order > first_order:
+            if status in ("success", "failure") and first_order < order < _get_order(run):
                 results[order, _get_order(other)] = status
     return bool(results) and results[max(results)] == "failure"
 

@@ -9,7 +9,7 @@ from coterie.actions.runner.service.http import Response, build_json_response
 from coterie.features.relay.grant import RelayError
 from coterie.features.relay.records.cache_deletion import CacheDeleter
 from coterie.features.relay.records.call import Document, RecordCall
-from coterie.system.wall_clock import format_rfc3339
+from coterie.system.wall_clock import format_forge_time
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.scheduling.claims.task_facts import get_top_level_job
 from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
@@ -72,7 +72,7 @@ class CacheRecords:
                     "key": cache.key,
                     "version": cache.version,
                     "size_in_bytes": cache.size_bytes,
-                    "created_at": format_rfc3339(header.time_ms),
-                    "last_accessed_at": format_rfc3339(header.time_ms),
+                    "created_at": format_forge_time(header.time_ms),
+                    "last_accessed_at": format_forge_time(header.time_ms),
                 }
         return selected

@@ -17,7 +17,7 @@ from coterie.features.relay.records.history import History, Workflow
 from coterie.features.relay.records.run_filters import matches_query
 from coterie.features.relay.upstream import read_json
 from coterie.formats.artifact_file import compute_artifact_id
-from coterie.system.wall_clock import format_rfc3339
+from coterie.system.wall_clock import format_forge_time
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.authority.token_permissions import has_permission
@@ -119,8 +119,8 @@ def _describe_artifact(call: RecordCall, artifact: Artifact, run: Document) -> D
         "size_in_bytes": artifact.size_bytes,
         "archive_download_url": call.build_url(f"artifacts/{number}/zip"),
         "expired": False,
-        "created_at": format_rfc3339(artifact.created_ms),
-        "updated_at": format_rfc3339(artifact.created_ms),
+        "created_at": format_forge_time(artifact.created_ms),
+        "updated_at": format_forge_time(artifact.created_ms),
         "expires_at": None,
         "workflow_run": {
             "id": run["id"],

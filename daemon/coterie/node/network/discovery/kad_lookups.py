@@ -216,11 +216,13 @@ class DhtLookups:
         """Return the non-members that this peer has dialed, which are likely to be DHT bootstrap nodes.
 
         A query reveals the rendezvous key, and so the addresses of all members. A stranger must not get it by dialing.
+        A joining peer treats its configured nodes as members, although they may be such nodes too.
         """
+        configured = set(map(extract_peer_id, list_dht_nodes(self._node)))
         return [
             PeerInfo(candidate.peer, ())
             for candidate in self._node.connections
-            if not self._node.is_member(candidate.peer) and _was_dialed(candidate)
+            if (candidate.peer in configured or not self._node.is_member(candidate.peer)) and _was_dialed(candidate)
         ]
 
 

@@ -232,7 +232,7 @@ async def test_downloads_artifacts_of_another_run(harness: RunnerHarness) -> Non
     await run_successfully(harness, download % "earlier")
     reason = (await harness.run_steps(download % "other")).reason
     assert "the run has no artifacts" in reason
-    assert ("artifacts_across_repositories" in reason, "`needs`" in reason) == (True, False)
+    assert "`needs`" not in reason
 
 
 @pytest.mark.slow

@@ -235,10 +235,12 @@ async def test_npm_installs_global_packages_without_setup_node(tmp_path: Path) -
 
 @pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's jobs have an overlay on /etc without preparation")
-async def test_a_step_can_link_the_time_zone(tmp_path: Path) -> None:
+@pytest.mark.parametrize("command", ["ln -sf", "cp"])
+async def test_a_step_can_replace_the_time_zone(tmp_path: Path, command: str) -> None:
     settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=IsolationSettings("bwrap"))
     harness = RunnerHarness(tmp_path, settings)
-    steps = "- run: date +%z; sudo ln -sf /usr/share/zoneinfo/Asia/Seoul /etc/localtime\n- run: date +%z"
+    steps = f"- run: date +%z; sudo {command} /usr/share/zoneinfo/Asia/Seoul /etc/localtime\n- run: date +%z"
+    steps += "\n- run: test $(TZ=Etc/UTC date +%z) = +0000"
     assert (await harness.run_steps(steps)).status == "success", harness.log.text
     assert {"+0000", "+0900"} <= set(harness.log.lines)
 
