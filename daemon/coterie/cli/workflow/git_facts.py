@@ -58,7 +58,8 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
         names |= RunMetadata(api_url=api_url)
     if not results["commit"]:
         return names.drop_empty()
-    sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]
+    sha, _, rest = results["commit"].partition("\n")
+    parents, _, title = rest.partition("\n")
     default, base = _find_default_branch(results["branches"])
     ref = results["ref"]
     tag = "" if ref else query_git(directory, *_TAG_QUERY)
@@ -94,8 +95,11 @@ def _find_default_branch(ref_listing: str) -> tuple[str, str]:
     if target:
         return target.removeprefix(_REMOTE), commit
     local_ref = next((name for name in refs if name.startswith(_LOCAL)), "")
+    if not local_ref:
+        return "", ""
     name = local_ref.removeprefix(_LOCAL)
-    return name, refs[f"{_REMOTE}{name}" if f"{_REMOTE}{name}" in refs else local_ref][1] if local_ref else ""
+    _, commit = refs.get(f"{_REMOTE}{name}", refs[local_ref])
+    return name, commit
 
 
 def _run_query(directory: Path, query: tuple[str, ...]) -> str:

@@ -35,7 +35,6 @@ from support.cli_runner import CliResult, run_command
 from support.fake_forge.forge import make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
 from support.git_repository import WorkTree
-from support.nightly import mark_nightly
 from support.repository_harness import WORKFLOWS_DIR
 
 pytestmark = pytest.mark.slow
@@ -397,7 +396,7 @@ async def test_the_plan_reads_classic_rules_and_those_of_the_organization(world:
 
 
 @pytest.mark.parametrize("is_lasting", [False, pytest.param(True, marks=pytest.mark.nightly)])
-@pytest.mark.parametrize("first", [0, *mark_nightly(range(1, 5))])
+@pytest.mark.parametrize("first", range(5))  # all in one test would come near its timeout
 async def test_no_failed_request_of_a_move_leaves_a_workflow_nowhere(
     world: World, monkeypatch, is_lasting, first
 ) -> None:

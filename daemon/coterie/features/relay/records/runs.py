@@ -36,7 +36,7 @@ class RunRecords:
 
     async def get_workflow(self, call: RecordCall, name: str) -> Response | None:
         workflow = await self.history.find_workflow(call.grant.repository, name)
-        return workflow and build_json_response(workflow.describe())
+        return build_json_response(workflow.describe()) if workflow else None
 
     async def list_runs(self, call: RecordCall) -> Response:
         own = await self.history.list_workflows(call.grant.repository)
@@ -45,7 +45,7 @@ class RunRecords:
 
     async def list_workflow_runs(self, call: RecordCall, name: str) -> Response | None:
         workflow = await self.history.find_workflow(call.grant.repository, name)
-        return workflow and call.paginate("workflow_runs", await self._select_runs(call, workflow.path))
+        return call.paginate("workflow_runs", await self._select_runs(call, workflow.path)) if workflow else None
 
     async def get_run(self, call: RecordCall, number: str) -> Response | None:
         for run in self.history.iter_runs(call.grant.repository, number=int(number)):
