@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
+from support.fake_forge.apps import create_app
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
@@ -170,6 +171,39 @@ def test_a_job_is_limited_to_its_permission_its_repository_and_its_ref(team: Tea
     )
     team.dispatch("write", f"script={'; '.join(checks)}", "--ref", "topic")
     team.dispatch("write", "script=gh cache delete --all; test $(gh cache list --json id) = []")
+
+
+def test_gh_sees_the_same_runs_with_the_token_of_an_app(tmp_path: Path) -> None:
+    with serve_forge(FakeForge()) as github:
+        github.state.git_root = tmp_path / "git"
+        url = Team(tmp_path, github, None, None).create("app", tally=f"name: Tally\n{TALLY}")
+        app = create_app(github)
+        key = tmp_path / "app.pem"
+        key.write_text(app.export_key())
+        key.chmod(0o600)
+        settings = {**SETTINGS, "container_engine": "none", "action_url": ""}
+        settings["github"] = {"app_id": app.id, "app_key": str(key), "app_host": github.url}
+        server = DaemonProcess(tmp_path / "server", settings=settings, env=github.get_environment())
+        init_coterie(server.data_dir, "team")
+        with kill_on_exit(server):
+            server.start().wait_until_ready()
+            run(server, "repository", "add", url)
+            team = Team(tmp_path, github, server, server)
+            team.dispatch("tally", "rounds=2")
+            assert "2 tally" in team.read_log(wait_for_run(server, "Tally", 2))
+
+
+def test_whoever_started_the_dispatching_run_cannot_approve_the_next(team: Team) -> None:
+    job = "{runs-on: worker, environment: live, steps: [{run: 'true'}]}"
+    deploy = f"name: Release\non: workflow_dispatch\njobs: {{it: {job}}}"
+    url = team.create("gate", starter=SCRIPT % ("starter", "write"), release=deploy)
+    run(team.server, "repository", "add", url)
+    run(team.server, "environment", "set", "live", "--repository", url, "--approver", "server", "--prevent-self-review")
+    team.dispatch("starter", "script=gh workflow run release.yml -r main")
+    [document] = list_runs(team.server, "Release")
+    team.server.wait_for_run(document["run"], lambda it: it["jobs"][0]["approvers"], WAIT_S_MAX)
+    refusal = team.server.run_command("approve", document["run"])
+    assert "a deployment that they started" in refusal.stderr
 
 
 def test_the_download_action_follows_the_same_rules(team: Team) -> None:

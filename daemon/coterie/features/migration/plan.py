@@ -1,5 +1,6 @@
 """Decides to which workflows a step of a migration applies, and what the user should know before it does."""
 
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 
@@ -15,6 +16,7 @@ from coterie_protocols.dialects import Dialect
 from coterie_protocols.errors import NotFound, UserError, suggest_names
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.workflow.authority.privileged_jobs import downloads_artifacts
+from coterie_protocols.workflow.planning.inputs import DISPATCH
 from coterie_protocols.workflow.secrets.secret_usage import ALL
 
 
@@ -142,6 +144,7 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
             f"{', '.join(checking)}; on a machine that runs jobs, see: coterie doctor"
         )
     yield from list_rule_warnings(state.other_rules)
+    yield from _list_dispatch_warnings(handover)
     if state.rules is None:
         yield "the token cannot read the branch rules, so check that none is bound to the forge's Actions"
 
@@ -149,3 +152,15 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
 def _can_run_forks(replica: ReplicaQueries) -> bool:
     policies = map(replica.capacity.get_policy, replica.members.find_with_role("work"))
     return any(policy.untrusted and policy.sandbox_gap in ("", "containers") for policy in policies)
+
+
+def _list_dispatch_warnings(handover: Handover) -> Iterator[str]:
+    assessments = handover.state.assessments
+    targets = [file for file in handover.files if any(item.event == DISPATCH for item in assessments[file].triggers)]
+    for file, assessment in assessments.items():
+        if file in handover.files or handover.state.get_mode(file) == "run":
+            continue
+        texts = {called.files[called.plan.file] for called, _ in assessment.planned_jobs}
+        words = set(re.findall(r"[\w./-]+", " ".join(texts)))
+        for target in sorted(words.intersection(targets)):
+            yield f"{file} stays on the forge, and cannot dispatch {target} from there; if it does, leave both there"

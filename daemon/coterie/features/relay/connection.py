@@ -91,7 +91,10 @@ class RelayConnection:
             return await GitRelay(await self._open_shared(shared[1]), upstream).handle(request, match[2])
         own_authorization = "" if has_token else request.headers.get("authorization", "")
         if api := self._parse_api_path(request):
-            response = await self._call_api(request, upstream, *api)
+            base_url, path = api
+            response = await self._call_api(request, upstream, base_url, path)
+            if path == "/meta" and response.status != HTTPStatus.OK and has_token and _is_gh(request):
+                return build_json_response(_OLDEST_SERVER)
             if _is_gh(request) and grant.host:  # it would send the redirected request to the relay too
                 response = await upstream.follow_download(request, response, grant.host)
             return _localize_links(request, response)
@@ -141,10 +144,7 @@ class RelayConnection:
             return await GraphQLRelay(self.rules, upstream).handle(request)
         if request.method not in ("GET", "HEAD"):
             raise RelayError(f"the job's token is limited to the repository {grant.repository.full_name}")
-        response = await self._read_public(request, upstream, base_url, path) or await forward("")
-        if path == "/meta" and response.status != HTTPStatus.OK and _is_gh(request):
-            return build_json_response(_OLDEST_SERVER)
-        return response
+        return await self._read_public(request, upstream, base_url, path) or await forward("")
 
     async def _open_shared(self, full_name: str) -> RefRules:
         """Return the rules for fetching another repository's actions. Raise RelayError unless they are shared."""

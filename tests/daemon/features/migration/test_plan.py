@@ -58,6 +58,19 @@ async def test_a_workflow_stays_if_its_token_would_not_see_its_earlier_runs(worl
     assert staying == {"stored.yml", "script.yml"}
 
 
+async def test_the_plan_names_a_dispatcher_that_stays_behind(world: World) -> None:
+    step = "run: gh workflow run make.yml"
+    push_workflows(
+        world,
+        make=build_workflow(head="on: workflow_dispatch"),
+        triage=build_workflow(step, "on: issues"),
+        mover=build_workflow(step),
+    )
+    view = await world.migrate("plan")
+    [note] = [note for note in view.notes if "cannot dispatch make.yml" in note]
+    assert note.startswith("triage.yml")
+
+
 async def test_each_reason_has_a_remedy_that_removes_it(world: World, capsys) -> None:
     login = "{uses: docker/login-action@v3, with: {registry: ghcr.io, password: '${{ secrets.%s }}'}}"
     push_workflows(
