@@ -46,7 +46,7 @@ def create_machine(tmp_path_factory):
 
 def test_background_daemon_reloads_and_restarts(create_machine):
     run = create_machine()
-    assert "created home" in run("up", "-d", "--label", "gpu").stderr
+    assert "created the coterie home" in run("up", "-d", "--label", "gpu").stderr
     assert "already running" in run("up", "-d").stderr
 
     assert "needs no restart" in run("config", "set", "notify", "http://127.0.0.1:9/hook").stderr

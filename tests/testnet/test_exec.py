@@ -61,7 +61,7 @@ def finish(process: subprocess.Popen, code: int) -> tuple[bytes, str]:
 
 
 def find_run(stderr: str) -> str:
-    return re.search(r"^run (\w+)", stderr, re.MULTILINE)[1]
+    return re.search(r"^waiting for run (\w+)", stderr, re.MULTILINE)[1]
 
 
 @pytest.fixture

@@ -62,7 +62,7 @@ def test_the_daemon_runs_a_workflow_without_a_feature(left_out: str, tmp_path: P
 
 def test_a_feature_adds_a_route_a_command_and_a_setting(tmp_path: Path):
     installation = Installation(tmp_path, (*FEATURES, "greeter"), greeting="Welcome")
-    assert "Greet someone." in installation.run("--help")
+    assert "Greet someone." in installation.run("help", "--all")
     assert "# The word with which `coterie greet` starts.\ngreeting: Hello\n" in installation.run("config")
     with kill_on_exit(installation.daemon):
         installation.daemon.start().wait_until_ready()

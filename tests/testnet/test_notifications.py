@@ -12,6 +12,7 @@ import pytest
 
 from coterie.client.calls.client import Document
 from coterie.forge.sync.webhook import is_signed
+from coterie.formats.log_lines import NO_CHECKOUT_HINT
 from support.real_daemon import DaemonProcess, ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
@@ -90,7 +91,7 @@ def test_target_is_notified_once_per_change_when_the_notifier_is_killed(hook: Fa
             [(failed, "failed")],
         )
         (job,) = document["changes"][0]["jobs"]
-        assert (job["job"], job["step"], job["lines"]) == ("test", "unit tests", ["1 is not 2"])
+        assert (job["job"], job["step"], job["lines"]) == ("test", "unit tests", ["1 is not 2", NO_CHECKOUT_HINT])
 
         first.stop(signal.SIGKILL)
         cluster.daemons.remove(first)

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from coterie.formats.log_lines import NO_CHECKOUT_HINT
 from support.browser import Browser
 from support.dashboard_harness import find_accessibility_violations, run_daemon_with_dashboard
 from support.real_daemon import DaemonProcess, until
@@ -102,7 +103,7 @@ def test_failures_are_shown_first_with_location_and_last_lines(
     ]
     assert f"/runs/{failed_run}/jobs/{JOB}#L" in result["url"]
     assert "1 < 2" in result["chosen"]
-    assert "exit code 1" in result["last"]
+    assert NO_CHECKOUT_HINT in result["last"]
 
 
 def test_summary_is_rendered_as_sanitized_markdown(daemon: DaemonProcess, chromium: Browser, failed_run: str) -> None:

@@ -339,7 +339,7 @@ def test_doctor_works_with_a_daemon_and_without(cli: Cli, tmp_path: Path) -> Non
         assert result.code == 0
         assert checks["libp2p"]["level"] == "ok"
         assert checks["daemon"]["level"] == ("warn" if arguments else "ok")
-        assert checks["data directory"]["level"] == "warn"
+        assert checks["data directory"]["level"] == "ok"
         assert ("time" in checks) == (not arguments)
         assert all(check["fix"] for check in checks.values() if check["level"] != "ok")
 

@@ -26,6 +26,7 @@ from coterie.formats.documents import (
 )
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.multiaddrs import format_endpoint
+from coterie_protocols.errors import TryLater, UserError
 
 REACH_COLORS: Final = {"anywhere": "green", "likely": "green", "relayed": "yellow", "nearby": "yellow", "nobody": "red"}
 ADDRESS_SOURCES: Final = {
@@ -219,7 +220,12 @@ def history(socket: Path | None, as_json: bool) -> None:
 
 
 def _print_attempts(client: Client, attempts: Sequence[TryDocument]) -> None:
-    names = map_peer_names(client.members())
+    try:
+        names = map_peer_names(client.members())
+    except UserError as error:
+        if error.exit_code != TryLater.exit_code:
+            raise
+        names = {}  # a machine that is still joining knows none
     rows = [_format_row(attempt, names) for attempt in attempts]
     print_table(["when", "method", "peer", "duration", "outcome", "address"], rows)
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
+from coterie.app.local.store.directories import find_matching_runs
 from coterie.cli.options import daemon_options, get_client, text_argument
 from coterie.cli.render.execution_table import get_first_line
 from coterie.cli.render.formatting import (
@@ -22,7 +23,7 @@ from coterie.cli.runs.newest import newest_run_argument
 from coterie.cli.runs.status import fetch_row, format_attempts, has_superseded_attempts
 from coterie.cli.runs.targets import find_jobs, find_run_to_explain, is_execution
 from coterie.client.calls.client import Client, Document
-from coterie.client.calls.connection import OptionalRoute
+from coterie.client.calls.connection import OptionalRoute, quote_segment
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
 from coterie.formats.documents import ExplainedStepDocument, JobDocument, MembersDocument, RunDocument
 from coterie.formats.short_names import hide_placeholder
@@ -68,12 +69,14 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
         if row is not None:  # the daemon has fetched the plan for the row, and the authority depends on it
             target = client.run(target["run"])
         document = {**explain_run(target, client.members(), step), **select_context(row)}
-        _add_state_waits(client, target["run"], document["steps"])
-        if step is not None:
-            _add_rankings(client, target["run"], document["steps"])
         context = [*format_request(target, row), *format_breakage(row)]
-        if not document["steps"]:
-            context.append(f"to see why a job ran where it did: coterie explain {shorten_run_id(target['run'])} JOB")
+        if not find_matching_runs(target["run"]):  # a local run has no other machines
+            _add_state_waits(client, target["run"], document["steps"])
+            if step is not None:
+                _add_rankings(client, target["run"], document["steps"])
+            if not document["steps"]:
+                command = f"coterie explain {shorten_run_id(target['run'])} JOB"
+                context.append(f"to see why a job ran where it did: {command}")
     if as_json:
         print_json(document)
     else:
@@ -103,7 +106,7 @@ def _add_state_waits(client: Client, run: str, steps: Sequence[Document]) -> Non
 def _add_rankings(client: Client, run: str, steps: Sequence[Document]) -> None:
     with OptionalRoute():
         for step in steps:
-            ranking: RankingDocument = client.get(f"/v1/workflows/{run}/ranking", job=step["step"])
+            ranking: RankingDocument = client.get(f"/v1/workflows/{quote_segment(run)}/ranking", job=step["step"])
             if ranking["candidates"]:
                 step["ranking"] = ranking
 

@@ -80,7 +80,7 @@ async def test_built_in_actions_search_the_path_in_a_thread(tmp_path: Path, monk
 - {uses: actions/cache/restore@v4, with: {path: a, key: a}}
 """
     await RunnerHarness(tmp_path).run_with_files({"a": ""}, steps)
-    assert searches == {"git": False, "zstd": False}
+    assert searches == {"git": False}
 
 
 @pytest.mark.parametrize(

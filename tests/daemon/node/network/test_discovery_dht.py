@@ -249,6 +249,7 @@ async def test_search_for_an_offline_member_backs_off(autojump_clock: MockClock)
         settings=replace(SETTINGS, public=True),
         aliases=SimpleNamespace(current=Aliases((), ())),
         addresses=SimpleNamespace(get_multiaddrs=tuple),
+        members=tuple,
         neighbors=neighbors,
         reporters=Reporters(),
         rng=Random(1),
