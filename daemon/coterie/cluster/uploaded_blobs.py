@@ -3,6 +3,7 @@
 from collections.abc import AsyncIterator
 from pathlib import Path
 from tempfile import NamedTemporaryFile
+from typing import Final
 
 import trio
 
@@ -11,15 +12,23 @@ from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 
+WRITE_BYTES: Final = 2 * 1024 * 1024
+"""Handing each small chunk of a request to a thread would take longer than writing it."""
+
 
 async def store_upload(
     chunks: AsyncIterator[bytes], blobs: Blobs, data_dir: Path, bytes_max: int, too_large: UserError
 ) -> tuple[Cid, int]:
     """Return the CID and the size."""
     with translate_disk_errors(data_dir), NamedTemporaryFile(dir=data_dir, prefix="upload-") as file:
+        pending = bytearray()
         async for chunk in chunks:
-            if file.tell() + len(chunk) > bytes_max:
+            pending += chunk
+            if file.tell() + len(pending) > bytes_max:
                 raise too_large
-            await trio.to_thread.run_sync(file.write, chunk)
+            if len(pending) >= WRITE_BYTES:
+                await trio.to_thread.run_sync(file.write, pending)
+                pending.clear()
+        await trio.to_thread.run_sync(file.write, pending)
         file.flush()
         return await blobs.adopt(Path(file.name)), file.tell()
