@@ -41,7 +41,7 @@ ALIASES: Final[Mapping[str, str]] = {
 """Maps the first one or two arguments to the equivalent command."""
 
 _SCHEDULE_ADVICE: Final = (
-    "to add one: coterie exec --cron CRON -- COMMAND; or coterie workflow register FILE; "
+    "to add one: coterie exec --cron CRON --name NAME -- COMMAND; or coterie workflow register FILE; "
     "to list them: coterie workflow registered; "
     "to remove one: coterie workflow unregister NAME"
 )

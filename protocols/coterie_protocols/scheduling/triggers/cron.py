@@ -174,15 +174,30 @@ def _explain_invalid(cron: str) -> str:
     fields = re.split(" +", cron)
     if cron.startswith("@"):
         return f"Workflow files cannot use {fields[0]}: write five fields, such as '0 0 * * *' for a daily run"
+    if cron != cron.strip():
+        return "Remove the whitespace at its start or end"
+    if unusual := re.search("[^ -~]", cron):
+        return f"It contains the character U+{ord(unusual[0]):04X}: use only plain spaces, hyphens and digits"
     if len(fields) != len(_FIELDS):
         return f"Found {len(fields)} fields instead of {len(_FIELDS)}"
-    name, item, (minimum, maximum, _) = next(
+    name, item, bounds = next(
         (name, item, bounds)
         for name, field, bounds in zip(_FIELD_NAMES, fields, _FIELDS, strict=True)
         for item in field.split(",")
         if not _is_valid_item(item, *bounds)
     )
-    return f"The {name} field has the invalid value {item[:_DIGITS_MAX]!r}: its range is {minimum}-{maximum}"
+    return f"The {name} field has the invalid value {item[:_DIGITS_MAX]!r}: {_explain_item(item, *bounds)}"
+
+
+def _explain_item(item: str, minimum: int, maximum: int, names: tuple[str, ...]) -> str:
+    values = item.partition("/")[0]
+    if _is_valid_item(values, minimum, maximum, names):
+        return "a step must be a positive number"
+    start, _, end = values.partition("-")
+    if _is_valid_item(f"{end}-{start}", minimum, maximum, names):
+        return f"a range must ascend, so write {start}-{maximum},{minimum}-{end} for {values}"
+    note = ", and Sunday is 0" if names == _DAY_NAMES else ""
+    return f"its range is {minimum}-{maximum}{note}"
 
 
 def _is_valid_item(item: str, minimum: int, maximum: int, names: tuple[str, ...]) -> bool:

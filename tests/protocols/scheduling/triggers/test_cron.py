@@ -119,3 +119,23 @@ def test_any_unknown_time_zone_is_reported(zone: str) -> None:
 def test_an_invalid_schedule_is_never_due(cron: str, zone: str) -> None:
     assert find_next_time(cron, zone, 0) is None
     assert find_last_times(cron, zone, 0, 600_000, 1) == ()
+
+
+@pytest.mark.parametrize(
+    ("cron", "cause"),
+    [
+        ("0 3 * * * ", "whitespace at its start or end"),
+        ("0 3 * * *\n", "whitespace at its start or end"),
+        ("0\t3 * * *", "U+0009"),
+        ("0\u00a03 * * *", "U+00A0"),
+        ("0 3 * * 1\u20135", "U+2013"),
+        ("0 22-2 * * *", "write 22-23,0-2"),
+        ("0 3 * * FRI-MON", "write FRI-6,0-MON"),
+        ("*/0 * * * *", "a step must be a positive number"),
+        ("0 3 * * 7", "Sunday is 0"),
+        ("0 24 * * *", "its range is 0-23"),
+        ("0 3 * *", "Found 4 fields"),
+    ],
+)
+def test_an_invalid_expression_gets_its_cause(cron: str, cause: str) -> None:
+    assert cause in check_schedule(cron)
