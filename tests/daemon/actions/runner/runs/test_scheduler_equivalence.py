@@ -174,6 +174,11 @@ def compare_documents(standalone: RunOutcome, distributed: RunOutcome) -> None:
     local_row, cluster_row = (
         {name: getattr(row, name) for name in columns} for row in (standalone.row, distributed.row)
     )
+    if distributed.status == "success" and distributed.document["cancelled_by"]:
+        # Only a coterie has members, so only its row names the one whose cancellation had no effect.
+        note = re.search(r" \(cancelled too late by home [^)]+\)$", cluster_row["status"])
+        assert note is not None
+        local_row["status"] += note[0]
     job, _, reason = cluster_row["failure"].partition(": ")
     if reason.startswith("deadlock: ") and job not in listed:  # the call was cancelled through one of its jobs
         cluster_row["failure"] = f"{job.rpartition(' / ')[0]}: {reason}"
@@ -299,6 +304,12 @@ def test_a_run_that_skips_every_job_has_the_same_conclusion() -> None:
     job = {"runs-on": "ubuntu-latest", "if": "false", "steps": [{"run": "true"}]}
     document = compare_schedulers(WorkflowCase(json.dumps({"on": "push", "jobs": {"a": job}}))).document
     assert (document["status"], document["conclusion"]) == ("success", "skipped")
+
+
+def test_a_cancellation_that_stops_no_job_leaves_both_runs_successful() -> None:
+    job = {"runs-on": "ubuntu-latest", "if": "always()", "steps": [BLOCKING_STEP]}
+    outcome = compare_schedulers(WorkflowCase(json.dumps({"on": "push", "jobs": {"a": job}}), is_cancelled=True))
+    assert outcome.status == "success"
 
 
 @settings(max_examples=5, phases=[Phase.generate])
