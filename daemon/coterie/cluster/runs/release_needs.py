@@ -11,7 +11,7 @@ from coterie_protocols.sync.messages import IMAGES_VERSION, STATE_VERSION
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.planning.job_images import pin_images
 from coterie_protocols.workflow.planning.state_jobs import mentions_state
-from coterie_protocols.workflow.planning.state_names import find_name_template
+from coterie_protocols.workflow.planning.state_names import has_named_state
 
 
 def attach_images(submission: Submission, replica: ReplicaQueries) -> Submission:
@@ -31,7 +31,7 @@ def declare_state(submission: Submission, replica: ReplicaQueries) -> Submission
     """Mark a run whose jobs may have state. Raise UserError if an older release could approve one of them."""
     if not mentions_state(submission.files.values()):
         return submission
-    if any(find_name_template(job.steps) for job in submission.plan.jobs):  # a called job is refused in its step
+    if has_named_state(submission.plan):  # a called job is refused in its step
         replica.members.require_named_state()
     if names := _name_older_approvers(submission, replica, STATE_VERSION):
         raise UserError(f"the run saves state, but these approvers have an older release: {names}", "upgrade them")
