@@ -88,6 +88,7 @@ def test_one_command_has_its_bytes_its_exit_code_and_its_files(user) -> None:
         (["--each", "-", "true"], 0, "no items"),
         (["--each", "-", "python3", "-c", "print({})"], 0, "if that is code"),
         (["no-such-program"], 127, "cannot run no-such-program"),
+        (["echo hi"], 127, "do not quote the whole command"),
         (["--timeout", "1s", "sleep", "600"], 124, "timed out"),
         (["--setup", "exit 3", "true"], 1, "--setup command failed"),
     ],

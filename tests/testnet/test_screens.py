@@ -67,9 +67,31 @@ def test_the_log_of_a_command_hides_how_it_was_started(show) -> None:
 
 
 def test_the_network_needs_no_fix(show) -> None:
-    assert "fix" not in show("network status")
+    status = show("network status")
+    assert "fix" not in status
+    assert "too few" not in status
 
 
 def test_the_original_commands_show_the_real_machines(show) -> None:
-    assert "peer-1" in show("p2p-workflow status")
+    assert "peer-1, peer-2 (this machine)" in show("p2p-workflow status")
     assert "peer-1" in show("p2p-workflow clock")
+
+
+def test_a_failed_item_is_not_blamed_on_a_missing_checkout(show) -> None:
+    show("exec --each <(echo a) -- false || true")
+    log = show("logs --log-failed")
+    assert "1 failed" in log
+    assert "actions/checkout" not in log
+
+
+def test_a_command_names_the_run_that_it_has_chosen(show) -> None:
+    show("exec --name greeting -- true")
+    assert show("explain").startswith("the newest run is greeting")
+
+
+def test_the_status_of_the_testnet_has_a_summary_and_one_row_for_each_machine(show) -> None:
+    summary, _, first, second, *_, hint = show("testnet status --dir lab").splitlines()
+    assert summary.startswith("2 of 2 machines running")
+    assert first.startswith("peer-1")
+    assert second.startswith("peer-2")
+    assert re.search("export COTERIE_SOCKET=.*lab/peer-1/control.sock", hint)

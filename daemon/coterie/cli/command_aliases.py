@@ -14,7 +14,7 @@ ALIASES: Final[Mapping[str, str]] = {
     "stop": "down",
     "info": "status",
     **dict.fromkeys(("repo", "repos", "repositories"), "repository"),
-    **dict.fromkeys(("machines", "peers", "nodes", "members", "machines list", "peers list"), "peer list"),
+    **{f"{name}{verb}": "peer list" for name in ("machines", "peers", "nodes", "members") for verb in ("", " list")},
     **dict.fromkeys(("schedules", "schedule list", "schedules list", "cron list"), "workflow registered"),
     **dict.fromkeys(("runs", "runs list", "jobs", "history"), "workflow list"),
     "machine": "peer",
@@ -41,9 +41,10 @@ ALIASES: Final[Mapping[str, str]] = {
 """Maps the first one or two arguments to the equivalent command."""
 
 _SCHEDULE_ADVICE: Final = (
-    "to add one: coterie exec --cron CRON --name NAME -- COMMAND; or coterie workflow register FILE; "
-    "to list them: coterie workflow registered; "
-    "to remove one: coterie workflow unregister NAME"
+    "to schedule a command: coterie exec --cron CRON --name NAME -- COMMAND\n"
+    "      to schedule a workflow: coterie register FILE\n"
+    "      to list schedules: coterie registered\n"
+    "      to remove one: coterie unregister NAME"
 )
 ADVICE: Final[Mapping[str, str]] = {
     "job": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",

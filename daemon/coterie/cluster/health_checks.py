@@ -379,9 +379,7 @@ def check_dht(report: NetworkReport) -> Iterator[CheckView]:
     """Warn if the DHT is enabled, but no IPFS node has responded since the daemon started searching."""
     if report.dht and not report.dht.peers and report.bootstrap and report.bootstrap.last_age_s is not None:
         message = "no IPFS node responds, so machines on other networks cannot be found through the DHT"
-        fix = (
-            "the public nodes may no longer be operated; list a reachable machine or your own IPFS node in `bootstrap`"
-        )
+        fix = "list a reachable machine or your own IPFS node in `bootstrap`; the public ones may have shut down"
         yield CheckView("ipfs nodes", "warn", message, fix)
 
 

@@ -2,11 +2,13 @@
 
 import os
 from collections.abc import Callable
+from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
+from coterie.cli.cluster.member_tables import describe_absence
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, single_option
 from coterie.cli.render.formatting import map_peer_names
@@ -50,10 +52,19 @@ def status(socket: Path | None, as_json: bool) -> None:
         summary["machines"] = [member["name"] for member in members["members"]]
     if as_json:
         print_json({"schema": "coterie.p2p-scheduler/1", **summary})
-    else:
-        print_fields(
-            {name.replace("_", " "): format_value(value) for name, value in summary.items() if name != "merkle_clock"}
-        )
+        return
+    del summary["merkle_clock"]
+    if members:
+        summary["machines"] = _format_machines(members)
+    print_fields({name.replace("_", " "): format_value(value) for name, value in summary.items()})
+
+
+def _format_machines(members: "MembersDocument") -> str:
+    descriptions: list[str] = []
+    for member in sorted(members["members"], key=itemgetter("name")):
+        note = "this machine" if member["state"] == "self" else describe_absence(member)
+        descriptions.append(f"{member['name']} ({note})" if note else member["name"])
+    return ", ".join(descriptions)
 
 
 @p2p_workflow.command(

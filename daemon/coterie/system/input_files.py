@@ -79,6 +79,8 @@ def read_workflow_bytes(path: Path) -> bytes:
 
 def _suggest_workflows(path: Path) -> str:
     """Return a hint that suggests workflows with names similar to the missing `path`."""
+    if " " in str(path) and path.suffix not in (".yml", ".yaml"):
+        return "specify a workflow file; to run a command: coterie exec -- COMMAND"
     directories = (path.parent, path.parent / ".github" / "workflows")
     files = [
         file

@@ -270,3 +270,14 @@ def test_ambiguous_prefix_prefers_the_daemon_execution(
         write_run_metadata(create_run_dir(), f"{EX[:8]}zzzzzzzzzzzzzz", ended=True)
         assert EX in cli("status", EX[:8]).out
         assert cli("pause", EX[:8]).out == f"{EX}\n"
+
+
+@pytest.mark.slow
+def test_the_newest_run_is_not_silently_a_local_one(local_cli: Cli, tmp_path: Path) -> None:
+    local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q")
+    for command in (["logs"], ["logs", "last"], ["explain"], ["workflow", "status"]):
+        assert local_cli(*command).err.count("showing only local runs") == 1, command
+
+
+def test_a_command_in_place_of_a_workflow_is_referred_to_exec(local_cli: Cli) -> None:
+    assert "coterie exec" in local_cli("run", "echo hi").err

@@ -126,3 +126,8 @@ def test_json_output(cli: Cli, network: FakeNetworkReporter) -> None:
 def test_status_shows_reachability(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = GOOD
     assert "reachable from anywhere" in cli("status").out
+
+
+def test_says_what_to_use_if_no_ipfs_node_responds(cli: Cli, network: FakeNetworkReporter) -> None:
+    network.current_report = BAD
+    assert "your own node in `bootstrap`" in cli("network", "status").out

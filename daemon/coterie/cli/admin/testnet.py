@@ -1,5 +1,7 @@
 """`coterie testnet`: a coterie of several daemons on this machine."""
 
+import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -7,8 +9,8 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import WorkflowPath, json_option, resolve_workflow_path, single_option
-from coterie.cli.render.formatting import shorten_digest, shorten_peer_id
-from coterie.cli.render.output import colorize, print_json, print_message, print_success, print_table
+from coterie.cli.render.formatting import format_count, shorten_digest, shorten_peer_id
+from coterie.cli.render.output import colorize, print_json, print_message, print_success, print_table, print_text
 from coterie.client.calls.client import Document
 
 PEERS_MAX = 64
@@ -53,10 +55,11 @@ def up(as_json: bool, peers: int, directory: Path | None, slots: int | None, lea
         directory or state.get_default_dir(), peers, _build_overrides(slots, lease_s), print_message
     )
     print_success("the testnet is up")
-    _print_testnet(lifecycle.describe(started), as_json)
+    document = lifecycle.describe(started)
+    _print_testnet(document, as_json)
     first = started.peers[0]
     report_start(Client(Path(first.socket)), first.pid)
-    print_message(f"to use it: export COTERIE_SOCKET={first.socket}")
+    _suggest_socket(document["peers"])
 
 
 @testnet.command("status", epilog="Example:  coterie testnet status --json | jq -r '.peers[].digest'")
@@ -71,7 +74,12 @@ def status(context: click.Context, /, as_json: bool, directory: Path | None) -> 
     from coterie.app.testnet import lifecycle, state
 
     document = lifecycle.describe(state.load_state(directory or state.get_default_dir()))
+    is_for_person = sys.stdout.isatty() and not as_json
+    if is_for_person:
+        print_text(_summarize(document["peers"]))
     _print_testnet(document, as_json)
+    if is_for_person:
+        _suggest_socket(document["peers"])
     context.exit(0 if all(peer["alive"] for peer in document["peers"]) else EXIT_DEAD)
 
 
@@ -89,7 +97,7 @@ def down(as_json: bool, directory: Path | None) -> None:
             {"schema": "coterie.testnet-down/1", "dir": str(stopped.dir), "stopped": names, "killed": list(killed)}
         )
         return
-    print_success(f"stopped {len(stopped.peers)} machines in {stopped.dir}")
+    print_success(f"stopped {format_count(len(stopped.peers), 'machine')} in {stopped.dir}")
     if killed:
         print_message(f"{colorize('warning:', 'yellow')} killed after failing to stop: {', '.join(killed)}")
 
@@ -164,9 +172,25 @@ def _print_testnet(document: Document, as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
-    print_table(
-        ["name", "peer ID", "pid", "state", "connected", "digest", "socket"], list(map(_format_row, document["peers"]))
-    )
+    headings = ["name", "peer ID", "pid", "state", "connected", "digest", "socket"]
+    if sys.stdout.isatty():
+        headings.remove("socket")  # each path would need a row of its own
+    print_table(headings, [_format_row(peer)[: len(headings)] for peer in document["peers"]])
+
+
+def _summarize(peers: Sequence[Document]) -> str:
+    digests = [peer["digest"] for peer in peers if peer["digest"] is not None]
+    summary = f"{len(digests)} of {format_count(len(peers), 'machine')} running"
+    if len(digests) < 2:
+        return summary
+    if len(set(digests)) == 1:
+        return f"{summary}, with the same clock"
+    return f"{summary}, whose clocks differ at the moment"
+
+
+def _suggest_socket(peers: Sequence[Document]) -> None:
+    if sockets := [peer["socket"] for peer in peers if peer["alive"]]:
+        print_message(f"to use it: export COTERIE_SOCKET={sockets[0]}")
 
 
 def _format_row(peer: Document) -> list[str]:

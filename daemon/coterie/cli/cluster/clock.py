@@ -74,7 +74,7 @@ def _print_log(client: Client, limit: int, as_json: bool) -> None:
             " ".join(parent[-EVENT_CHARS_SHOWN:] for parent in event["parents"]),
             format_clock_time(event["at"]),
             names.get(event["author"], event["author"]),
-            ", ".join(event["ops"]) or "merge",
+            ", ".join(event["ops"]) or ("merge" if len(event["parents"]) > 1 else "nothing"),
         ]
         for event in document["events"]
     ]

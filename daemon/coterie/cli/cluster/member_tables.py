@@ -2,12 +2,12 @@
 
 import sys
 from collections.abc import Iterator, Sequence
+from operator import itemgetter
 from typing import TYPE_CHECKING
 
 from coterie.cli.render.formatting import format_age, format_ago, format_count, map_peer_names, shorten_peer_id
 from coterie.cli.render.output import colorize, print_table, print_text
 from coterie.formats.capacity import format_capacity
-from coterie.formats.humanize import format_names
 from coterie_protocols.names import IMAGE_LABEL_PREFIX, OFFLINE_LABEL
 
 if TYPE_CHECKING:
@@ -17,12 +17,15 @@ if TYPE_CHECKING:
 MEMBER_STATE_COLORS = {"self": "green", "alive": "green", "suspect": "yellow", "gone": "red", "unknown": "dim"}
 MEMBER_STATE_LABELS = {"alive": "online", "gone": "offline"}
 RESOURCES_HEADING = "resources (reserved/total)"
-_ABSENCES = {"suspect": "unresponsive", "gone": "offline", "unknown": "never seen"}
+_ABSENCES = {"suspect": "unresponsive", "gone": "offline", "unknown": "offline"}
 
 
 def print_overview(members: Sequence["MemberDocument"]) -> None:
     """Print one row for each member, without what they have in common. The first is this machine."""
-    workers = [member for member in members if member["slots"]] or members
+    own, *others = members
+    # A machine that has not announced itself since this daemon started has only the labels with which it joined.
+    announced = [member for member in members if member["state"] != "unknown"]
+    workers = [member for member in announced if member["slots"]] or announced
     common = set.intersection(*(set(member["labels"]) for member in workers))
     names = [member["name"] for member in members]
     rows = [
@@ -31,9 +34,9 @@ def print_overview(members: Sequence["MemberDocument"]) -> None:
             "state": colorize(_describe_activity(member), MEMBER_STATE_COLORS.get(member["state"], "dim")),
             "roles": ", ".join(_list_duties(member)),
             "labels": _format_labels(set(member["labels"]) - common),
-            "note": "; ".join(_list_notes(member, members[0])),
+            "note": "; ".join(_list_notes(member, own)),
         }
-        for member in members
+        for member in (own, *sorted(others, key=itemgetter("name")))
     ]
     headings = [heading for heading in rows[0] if any(row[heading] for row in rows)]
     print_table(headings, [[row[heading] for heading in headings] for row in rows])
@@ -43,9 +46,16 @@ def _format_name(member: "MemberDocument", *, is_unique: bool) -> str:
     return member["name"] if is_unique else f"{member['name']} {shorten_peer_id(member['peer'])}"
 
 
+def describe_absence(member: "MemberDocument") -> str:
+    """Return "" if the member is online."""
+    if member["state"] == "unknown" and member["seen_s"] is None:
+        return "never seen"
+    return _ABSENCES.get(member["state"], "")
+
+
 def _describe_activity(member: "MemberDocument") -> str:
-    if member["state"] in _ABSENCES:
-        return _ABSENCES[member["state"]]
+    if absence := describe_absence(member):
+        return absence
     if member.get("draining"):
         return "draining"
     if member.get("paused"):
@@ -65,7 +75,7 @@ def _list_duties(member: "MemberDocument") -> Iterator[str]:
 def _format_labels(labels: set[str]) -> str:
     """The label `offline` would read as a state, and `coterie image list` shows the images."""
     shown = sorted(label for label in labels - {OFFLINE_LABEL} if not label.startswith(IMAGE_LABEL_PREFIX))
-    return format_names(shown) if shown else ""
+    return ", ".join(shown)
 
 
 def _list_notes(member: "MemberDocument", own: "MemberDocument") -> Iterator[str]:

@@ -172,6 +172,8 @@ def _format_discovery(bootstrap: BootstrapReportDocument | None, dht: DhtReportD
             "" if dht["provided_age_s"] is None else f", last announced {format_duration(dht['provided_age_s'])} ago"
         )
         lines.append(f"{format_count(dht['peers'], 'node')} in the public DHT{announced}")
+    elif dht and bootstrap and bootstrap["last"]:
+        lines.append("no IPFS node responds; list a machine or your own node in `bootstrap`")
     yield from zip(["discovery", *[""] * len(lines)], lines, strict=False)
 
 

@@ -10,6 +10,7 @@ from typing import Final
 from coterie.cli.render.log_text import TIMESTAMP_CHARS, format_log_line, strip_timestamp
 from coterie.cli.render.output import colorize, sanitize_output
 from coterie.cli.render.terminal_text import flatten_line, pad_to_width
+from coterie.formats.generated_steps import RUN_MODULE
 from coterie.formats.log_lines import SETUP_GROUP
 
 LINE_BYTES_MAX: Final = 256 * 1024
@@ -20,7 +21,7 @@ _SETUP: Final = re.compile(
 )
 _STAMP: Final = rf"\n.{{{TIMESTAMP_CHARS}}}"
 _PLUMBING: Final = re.compile(
-    rf'{_STAMP}exec "\$COTERIE_PYTHON" .*{_STAMP}shell: .*(?:{_STAMP}(?:env:|  \w+: .*))*'
+    rf"{_STAMP}{re.escape(RUN_MODULE)} .*{_STAMP}shell: .*(?:{_STAMP}(?:env:|  \w+: .*))*"
     rf"|{_STAMP}::(?:stop-commands::\*\*\*|\*\*\*::)$",
     re.MULTILINE,
 )

@@ -13,7 +13,7 @@ WRAP_WIDTH_MIN: Final = 24
 """The minimum width for wrapped text. If less width remains, the text moves to the next line."""
 CONTINUATION_INDENT: Final = 4
 """The indentation of continuation lines."""
-_MESSAGE_WORD: Final = re.compile(r" *(?:(?<=: )(?:coterie|sudo|git|ssh) [^;]+;?|\S*`[^`]*`\S*|\S+)")
+_MESSAGE_WORD: Final = re.compile(r" *(?:(?<=: )(?:coterie|sudo|git|ssh|export) [^;]+;?|\S*`[^`]*`\S*|\S+)")
 """A word, a quoted span or a suggested command, with the spaces before it."""
 
 Row = Sequence[str]

@@ -181,16 +181,16 @@ def _format_priority_change(job: JobDocument, priority: float) -> str:
 def _format_reason(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument) -> str:
     names = map_peer_names(members)
     location = f" on {names.get(job['peer'], job['peer'])}" if job["peer"] else ""
-    attempt_note = (
-        f", attempt {job['attempt']} (an earlier one failed or its machine was lost)" if job["attempt"] > 1 else ""
-    )
+    attempt_note = ""
+    if job["attempt"] > 1 and not has_superseded_attempts(job):  # otherwise, each attempt has a line
+        attempt_note = f", attempt {job['attempt']} (an earlier one failed or its machine was lost)"
     placement_note = f"\n{note}" if (note := job.get("placement_note")) else ""
     match job["status"]:
         case "waiting" | "queued":
             return explain_waiting(job, jobs, names)
         case "running":
             since = f" since {format_clock_time(job['started_at'])}" if job["started_at"] else ""
-            step_note = f", at step {job['step']!r}" if job["step"] else ""
+            step_note = f", at step '{job['step']}'" if job["step"] else ""
             return f"running{location}{since}{step_note}{attempt_note}{placement_note}"
         case "skipped":
             return explain_skipped(job, jobs)

@@ -27,7 +27,7 @@ from coterie.cli.runs.list_filters import (
     parse_filters,
 )
 from coterie.cli.runs.pages import open_page
-from coterie.cli.runs.targets import HTTP_NOT_FOUND, is_execution, list_executions
+from coterie.cli.runs.targets import HTTP_NOT_FOUND, is_execution, list_executions, warn_only_local
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import RunOrExecutionDocument, RunRowDocument
 from coterie_protocols.errors import UserError
@@ -80,7 +80,7 @@ def list_(
     except DaemonNotRunning as error:
         if not all_local:
             raise
-        print_message(f"{error.message}; showing only local runs")
+        warn_only_local(error)
         if as_json:
             print_json({"runs": [], "schema": "coterie.runs/1", "executions": [], "local": local})
         else:

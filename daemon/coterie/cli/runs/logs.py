@@ -53,7 +53,7 @@ TRANSIENT_EXIT_CODES = (NOT_FOUND, 75)  # not-found and try-later
 @text_argument("job", required=False)
 @click.option("-f", "--follow", is_flag=True, help="Stream the logs until the jobs finish.")
 @click.option("--attempt", type=click.IntRange(1), help="Show this attempt  [default: the accepted or latest one]")
-@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
+@click.option("-t", "--timestamps", is_flag=True, help="Show timestamps, and the lines that a terminal folds.")
 @log_failed_option
 @web_option
 def logs(

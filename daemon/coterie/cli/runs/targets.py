@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, NoReturn
 from coterie.app.local.store.directories import find_matching_runs
 from coterie.cli.options import get_client
 from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, map_job_names, shorten_run_id
+from coterie.cli.render.output import print_message
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.client.calls.connection import OptionalRoute
@@ -60,10 +61,17 @@ def find_run_with(client: Client, name: str) -> tuple[Client, RunOrExecutionDocu
         except (DaemonNotRunning, NotFound, RequestRejected) as error:
             if error.exit_code not in MISSING_EXIT_CODES:
                 raise
+            if name == LAST and isinstance(error, DaemonNotRunning):
+                warn_only_local(error)
         else:
             if name != LAST or get_creation_time(daemon_run) > get_creation_time(local.find(name)):
                 return client, daemon_run
     return local, local.find(name)
+
+
+def warn_only_local(error: DaemonNotRunning) -> None:
+    """The daemon may have newer runs than those that the command is about to show."""
+    print_message(f"{error.message}; showing only local runs")
 
 
 def find_run_to_explain(client: Client, name: str) -> tuple[Client, RunOrExecutionDocument]:

@@ -18,8 +18,9 @@ from typing import Final
 
 import coterie
 import coterie_protocols
+from coterie.formats.generated_steps import RUN_MODULE
 
-COMMAND: Final = 'exec "$COTERIE_PYTHON" -P -m coterie.engine.distributed.packages'
+COMMAND: Final = f"{RUN_MODULE} coterie.engine.distributed.packages"
 ENVIRONMENT_DIR: Final = ".coterie-packages"
 """The environment's directory in the job's home."""
 

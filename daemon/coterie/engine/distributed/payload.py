@@ -16,6 +16,7 @@ from coterie.engine.functions.values import contains_markers
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_bytes
 from coterie.engine.templates import find_condition_references, find_template_references
+from coterie.formats.generated_steps import RUN_MODULE
 from coterie.formats.nested_steps import iter_all_steps
 from coterie_protocols.errors import UserError
 
@@ -53,7 +54,7 @@ With `RunOptions`, `artifact` names the artifact that has a large result instead
 MACHINE_RESOURCES: Final = frozenset({"cpu", "memory", "disk", "gpu"})
 """Resources that describe a machine's capacity. All other resources are user-defined."""
 
-COMMAND: Final = 'exec "$COTERIE_PYTHON" -P -m coterie.engine.remote_step'
+COMMAND: Final = f"{RUN_MODULE} coterie.engine.remote_step"
 
 
 @dataclass(frozen=True, slots=True)

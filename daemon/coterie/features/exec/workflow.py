@@ -15,6 +15,7 @@ from coterie.engine.distributed.batch_jobs import (
 )
 from coterie.engine.distributed.division import Division, name_batch
 from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, Invocation
+from coterie.formats.generated_steps import RUN_MODULE
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX, STATE_ACTION, STATE_LABEL
 
@@ -24,7 +25,7 @@ JOB_MINUTES: Final = 10 * 365 * 24 * 60
 TITLE_CHARS_MAX: Final = 60
 SCHEDULED_ITEMS_DIR: Final = "coterie-exec-items"
 """Has the items in the source tree of a schedule, whose runs cannot start with artifacts."""
-_PROGRAM: Final = 'exec "$COTERIE_PYTHON" -P -m coterie.features.exec.job'
+_PROGRAM: Final = f"{RUN_MODULE} coterie.features.exec.job"
 _CHECKOUT: Final = {"uses": "actions/checkout@v4"}
 
 Document = dict[str, Any]

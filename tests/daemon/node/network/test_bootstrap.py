@@ -61,7 +61,7 @@ async def test_failed_search_is_no_longer_reported_once_the_peer_connects() -> N
             for _ in range(4):  # so that the next search is not due soon
                 await local.libp2p.discover_peers()
         async with open_libp2p_node(1, replace(SETTINGS, bootstrap=(format_bootstrap_address(local),))):
-            await poll_until(lambda: (report := local.libp2p.report().bootstrap) and report.state == "idle")
+            await local.wait_until(lambda: PeerConnected(remote.peer) in local.stimuli)
             report = local.libp2p.report().bootstrap
             assert report is not None
             assert report.last == "all required peers are connected"

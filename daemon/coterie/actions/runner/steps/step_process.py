@@ -30,6 +30,7 @@ from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_use import JobStepFailed, StepEffects
 from coterie.actions.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, LimitExceeded, SupervisorLost
 from coterie.actions.sandbox.output_reader import OutputListener, TimeSlicer
+from coterie.formats.generated_steps import is_generated_script
 from coterie.formats.log_lines import NO_CHECKOUT_HINT
 
 CommandRunner = Callable[[JobCommand, OutputListener], Awaitable[Exit]]
@@ -98,6 +99,8 @@ async def run_process(
 
 
 def _lacks_checkout(step: StepContext) -> bool:
+    if is_generated_script(step.use.step.run or ""):
+        return False
     if any("checkout" in (other.uses or "").lower() for other in step.job.definition.steps):
         return False
     with suppress(OSError), os.scandir(step.job.config.workspace.source) as entries:  # a step may have removed it

@@ -7,7 +7,7 @@ import {
 } from "./components.js";
 import { Slots } from "./now.js";
 
-const STATE_LABELS = { self: "online", alive: "online", suspect: "unresponsive", gone: "offline", unknown: "never seen" };
+const STATE_LABELS = { self: "online", alive: "online", suspect: "unresponsive", gone: "offline", unknown: "offline" };
 const VISIBLE_ROWS_MAX = 100;
 
 export function Page({ hash }) {
@@ -42,7 +42,7 @@ function Table({ data, searchText, selected, pollers, relayed }) {
   const [showAll, setShowAll] = useState(false);
   const timeBefore = useTimeBefore(data);
   const { members } = data;
-  const common = useMemo(() => members[0].labels.filter((label) => members.every((member) => member.labels.includes(label))), [members]);
+  const common = useMemo(() => findCommonLabels(members), [members]);
   const matches = useMemo(() => sortMembers(members).filter((member) => getSearchableText(member).includes(searchText)), [members, searchText]);
   const visible = matches.filter((member, index) => showAll || index < VISIBLE_ROWS_MAX || member.peer === selected);
   return html`<table>
@@ -51,6 +51,12 @@ function Table({ data, searchText, selected, pollers, relayed }) {
         common=${common} isPoller=${pollers.includes(member.name)} relayed=${relayed} isSelected=${member.peer === selected} />`)}</tbody>
     </table>
     <${ShowMore} remaining=${matches.length - visible.length} onPress=${() => setShowAll(true)} />`;
+}
+
+/** A machine that has not announced itself since the daemon started has only the labels with which it joined. */
+function findCommonLabels(members) {
+  const announced = members.filter((member) => member.state !== "unknown");
+  return members[0].labels.filter((label) => announced.every((member) => member.labels.includes(label)));
 }
 
 /** Sort the local machine first, then online machines, then the rest, each group by name. */
@@ -86,10 +92,12 @@ function listDuties(member, isPoller) {
   return Object.keys(duties).filter((name) => duties[name]);
 }
 
+const describeState = ({ state, seen_s: seen }) => (state === "unknown" && seen === null ? "never seen" : STATE_LABELS[state]);
+
 const State = ({ member }) =>
   isDraining(member)
-    ? html`<${Status} status="paused" text="${STATE_LABELS[member.state]}, draining" />`
-    : html`<${Status} status=${member.state} text=${STATE_LABELS[member.state]} />`;
+    ? html`<${Status} status="paused" text="${describeState(member)}, draining" />`
+    : html`<${Status} status=${member.state} text=${describeState(member)} />`;
 
 function renderSlots(member) {
   if (isDraining(member)) return html`<span class="quiet-text">not accepting new jobs</span>`;

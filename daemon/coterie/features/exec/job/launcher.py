@@ -104,6 +104,8 @@ class Launcher:
             )
         except OSError as error:
             problem = f"cannot run {arguments[0]}: {error.strerror}"
+            if " " in arguments[0]:
+                problem += "; do not quote the whole command, or pass it to `sh -c`"
             write_log(problem)
             return Exit(NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE, problem)
         errors = _ErrorLines()

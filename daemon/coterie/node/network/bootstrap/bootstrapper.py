@@ -81,6 +81,7 @@ class Bootstrapper:
         self._searching = False
         self._failures = 0
         self._last_outcome = ""
+        self._connector: NodeConnector | None = None
         self._ended_at = self._next_at = float("-inf")
         # Counters start at zero, because Prometheus cannot see the first increase of a series that did not exist.
         node.counters.bootstrap_attempts.update(
@@ -115,15 +116,22 @@ class Bootstrapper:
                 settings.neighbors_min,
                 self._record_attempt,
             )
+            self._connector = connector
             search = PeerSearch(settings.search, self._methods, connector, self._record_attempt, self._node.wall_ms)
             while True:
                 addresses_changed = self._node.addresses.changed
                 due = trio.current_time() >= self._next_at
                 if self._requested.is_set() or (due and self._can_find(connector.get_needs())):
                     await self._run_round(search, connector)
-                elif self._failures and not connector.get_needs():  # The missing peers have connected by themselves.
-                    self._failures, self._last_outcome = 0, _format_outcome(0, frozenset())
+                else:
+                    self._clear_resolved_failures()
                 await self._wait(addresses_changed)
+
+    def _clear_resolved_failures(self) -> None:
+        """Forget the failed searches if the missing peers have connected by themselves."""
+        if self._failures and self._connector is not None and not self._connector.get_needs():
+            self._failures = 0
+            self._last_outcome = _format_outcome(0, frozenset())
 
     def _can_find(self, needs: frozenset[Need]) -> bool:
         return any(method.satisfies & needs for method in self._methods)
@@ -179,6 +187,7 @@ class Bootstrapper:
 
     def report(self) -> BootstrapReport:
         """Return the report for `coterie network status`."""
+        self._clear_resolved_failures()  # the next check may be seconds away
         now = trio.current_time()
         waiting = self._failures > 0
         return BootstrapReport(
