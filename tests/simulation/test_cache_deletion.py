@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import memory_stream_pair
 
-from coterie.features.relay.records.cache_deletion import CacheDeleter
+from coterie.features.relay.records.job_exchange import JobExchange
 from coterie_protocols.clock.ops import Cache, Submit, TaskSpec
 from simulation import machine as machine_module
 from simulation.faults import Crash, MessageLoss, Partition, Pause
@@ -25,13 +25,13 @@ TOKEN = "of the job"
 class StreamsTo:
     """Requests arrive at once, so they overtake the events that they refer to."""
 
-    deleter: CacheDeleter
+    exchange: JobExchange
 
     @asynccontextmanager
     async def connect(self, member, _service):
         near, far = memory_stream_pair()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self.deleter.handle_stream, member, far)
+            nursery.start_soon(self.exchange.handle_stream, member, far)
             yield near
 
 
@@ -52,7 +52,7 @@ def test_members_agree_on_deletions_and_replacements(monkeypatch: pytest.MonkeyP
 
     async def delete(task, caches: list[Cache]) -> None:
         worker = swarm.machines["worker"].peer.node
-        relay = CacheDeleter(swarm.machines["founder"].peer.node, StreamsTo(CacheDeleter(worker, None, [TOKEN])), [])
+        relay = JobExchange(swarm.machines["founder"].peer.node, StreamsTo(JobExchange(worker, None, [TOKEN])), [])
         run = worker.runs.get(task.run)
         job = SimpleNamespace(run=run, task=run.specs[task.task], claim=task.claim, member=worker.me)
         await relay.synchronize(job, TOKEN, *caches)

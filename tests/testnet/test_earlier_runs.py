@@ -47,6 +47,29 @@ jobs:
       - run: echo id=$GITHUB_RUN_ID
   denied: {runs-on: worker, permissions: {}, steps: *steps}
 """
+RELAY_RACE = """
+name: Race
+on: {workflow_dispatch: {inputs: {id: {}}}}
+permissions: {actions: write}
+env: {GH_TOKEN: "${{ github.token }}", GH_REPO: "${{ github.repository }}"}
+jobs:
+  first:
+    if: inputs.id == 'none'
+    runs-on: worker
+    steps:
+      - run: echo handed over >baton
+      - {uses: actions/upload-artifact@v4, with: {name: baton, path: baton}}
+      - run: |
+          gh workflow run race.yml -r main -f id=$GITHUB_RUN_ID
+          until gh run list --status completed --json name | grep -q Race; do sleep 1; done
+  second:
+    if: inputs.id != 'none'
+    runs-on: server
+    steps:
+      - uses: actions/download-artifact@v4
+        with: {name: baton, path: by-action, run-id: "${{ inputs.id }}", github-token: "${{ github.token }}"}
+      - run: gh run download --name baton --dir by-gh && grep -r . by-*
+"""
 COUNTER = """
 name: %s
 on: [push, pull_request]
@@ -141,6 +164,14 @@ def test_a_moved_workflow_continues_on_another_machine_and_dispatches_its_succes
     assert re.search("requested by .*worker", log)
 
 
+def test_a_dispatched_run_gets_the_artifact_of_a_job_that_is_still_running(team: Team) -> None:
+    run(team.server, "repository", "add", team.create("race", race=RELAY_RACE))
+    team.dispatch("race", "id=none")
+    log = team.read_log(wait_for_run(team.server, "Race", 2))
+    assert "by-action/baton:handed over" in log
+    assert "by-gh/baton:handed over" in log
+
+
 def test_a_job_is_limited_to_its_permission_its_repository_and_its_ref(team: Team) -> None:
     levels = {level: SCRIPT % (level, level) for level in ("none", "read", "write")}
     run(team.server, "repository", "add", team.create("bot", **levels))
@@ -159,6 +190,7 @@ def test_a_job_is_limited_to_its_permission_its_repository_and_its_ref(team: Tea
         "test $(gh cache list | wc -l) = 2",
         "gh run list --json createdAt --jq '.[].createdAt | fromdate'",
         f"gh api repos/acme/bot/actions/runs/{foreign} |& expect 404",
+        "gh api repos/acme/bot/actions/runs/$GITHUB_RUN_ID/jobs |& expect 'cannot list the jobs'",
         "gh cache delete --all |& expect 'actions: write'",
         "gh workflow run write -r main |& expect 'actions: write'",
     )
@@ -171,6 +203,16 @@ def test_a_job_is_limited_to_its_permission_its_repository_and_its_ref(team: Tea
     )
     team.dispatch("write", f"script={'; '.join(checks)}", "--ref", "topic")
     team.dispatch("write", "script=gh cache delete --all; test $(gh cache list --json id) = []")
+
+
+def test_the_newer_cache_of_another_ref_does_not_keep_a_job_from_deleting_its_own(team: Team) -> None:
+    run(team.server, "repository", "add", team.create("tidy", tidy=SCRIPT % ("tidy", "write")))
+    push(team.clone("tidy"), {"a": ""}, "topic")
+    team.dispatch("tidy", "script=true")
+    team.dispatch("tidy", "script=true", "--ref", "topic")
+    count_own = "test $(gh cache list --ref $GITHUB_REF | wc -l) ="
+    team.dispatch("tidy", f"script=gh cache delete --all |& expect 'its own ref'; {count_own} 0")
+    team.dispatch("tidy", f"script=gh cache delete --all --ref $GITHUB_REF; {count_own} 0", "--ref", "topic")
 
 
 def test_gh_sees_the_same_runs_with_the_token_of_an_app(tmp_path: Path) -> None:

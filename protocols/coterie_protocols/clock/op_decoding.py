@@ -308,6 +308,7 @@ def _parse_saved(fields: Fields) -> Saved:
         caches=fields.items("caches", CACHES_MAX, _parse_cache),
         has_state=fields.flag("state"),
         deleted=fields.items("deleted", CACHES_MAX, _parse_cache) if fields.has("deleted") else (),
+        artifacts=fields.items("artifacts", ARTIFACTS_MAX, parse_artifact_untrusted) if fields.has("artifacts") else (),
     )
 
 

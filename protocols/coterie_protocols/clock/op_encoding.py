@@ -135,6 +135,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 "caches": _caches_to_value(op.caches),
                 "state": op.has_state,
                 **({"deleted": _caches_to_value(op.deleted)} if op.deleted else {}),
+                **({"artifacts": list(map(_artifact_to_value, op.artifacts))} if op.artifacts else {}),
             }
         case Done():
             return _done_to_value(op)

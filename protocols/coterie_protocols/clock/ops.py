@@ -217,7 +217,10 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class Saved:
-    """What a running attempt has saved, which outlasts the attempt. `has_state` is written once for each attempt."""
+    """What a running attempt has saved. `has_state` is written once for each attempt.
+
+    Caches and state outlast the attempt. `artifacts` count only while it runs, and its result lists them again.
+    """
 
     run: RunId
     task: str
@@ -225,6 +228,11 @@ class Saved:
     caches: tuple[Cache, ...] = ()
     has_state: bool = False
     deleted: tuple[Cache, ...] = ()
+    artifacts: tuple[Artifact, ...] = ()
+
+    @property
+    def changes_run(self) -> bool:
+        return self.has_state or bool(self.artifacts)
 
 
 @dataclass(frozen=True, slots=True)

@@ -430,7 +430,7 @@ class State:
                 self.cache_index.add_result(header, index, op)
             case Saved():
                 self.cache_index.add_result(header, index, op)
-                if not op.has_state:
+                if not op.changes_run:
                     return set()
             case Claim() | Release() | Cancel() | Discard():
                 pass

@@ -73,6 +73,7 @@ MATRIX = (
 SAMPLE_OPS: dict[str, Op] = {
     "genesis": Genesis("home", bytes(16), {"quota": "7"}),
     "join": joined,
+    "saved artifact": ops.Saved(RUN, "t", held.cid, artifacts=(ops.Artifact("a", FULL.plan, 1),)),
     "saved": ops.Saved(RUN, "t", held.cid, (ops.Cache("k", "v", "s", FULL.plan, 1),), has_state=True),
     "rules": Rules(invalidated_entries=(held.cid,)),
     "remove": Remove(key(2).peer_id, 7, held.cid, "lost", frozenset((get_entry_prefix(held.cid),))),

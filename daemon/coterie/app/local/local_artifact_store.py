@@ -98,6 +98,9 @@ class LocalArtifactStore:
                 evict_caches(self._cache_blobs, caches, self._cache_bytes_max)
                 _write_index(self._cache_index, [entry for entry in caches if self._cache_blobs.has(entry.blob)])
 
+    async def publish_artifact(self, artifact: Artifact) -> None:
+        """Do nothing, because a local run dispatches no others."""
+
     async def publish_cache(self, cache: Cache) -> None:
         """Do nothing, because `add_cache` has written the index that all runs share."""
 

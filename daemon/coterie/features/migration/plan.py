@@ -155,12 +155,18 @@ def _can_run_forks(replica: ReplicaQueries) -> bool:
 
 
 def _list_dispatch_warnings(handover: Handover) -> Iterator[str]:
+    """A job's token dispatches only the workflows on its own side, so name the pairs that this move separates."""
     assessments = handover.state.assessments
-    targets = [file for file in handover.files if any(item.event == DISPATCH for item in assessments[file].triggers)]
+    here = {file for file in assessments if file in handover.files or handover.state.get_mode(file) == "run"}
+    targets = [file for file, item in assessments.items() if any(it.event == DISPATCH for it in item.triggers)]
     for file, assessment in assessments.items():
-        if file in handover.files or handover.state.get_mode(file) == "run":
-            continue
         texts = {called.files[called.plan.file] for called, _ in assessment.planned_jobs}
         words = set(re.findall(r"[\w./-]+", " ".join(texts)))
         for target in sorted(words.intersection(targets)):
-            yield f"{file} stays on the forge, and cannot dispatch {target} from there; if it does, leave both there"
+            if target in handover.files and file not in here:
+                problem = f"{file} stays on the forge, and cannot dispatch {target} from there"
+            elif file in handover.files and target not in here:
+                problem = f"{target} stays on the forge, where the token of {file} cannot dispatch it"
+            else:
+                continue
+            yield f"{problem}; if it does, leave both there"

@@ -168,6 +168,10 @@ class Grant:
 
 
 def build_permission_error(scope: str, level: str) -> RelayError:
+    if level == "read":
+        return RelayError(
+            f"the job's token lacks the permission `{scope}: read`; add it to the workflow's `permissions`"
+        )
     return RelayError(
         f"the job's token lacks the permission `{scope}: {level}`. It is always read-only in the runs of forks, in "
         "submitted, shadow and debug runs, and in reruns by a machine that has only the `submit` role. For other runs, "

@@ -5,7 +5,7 @@ from functools import partial
 from coterie.features.host import FeatureHost
 from coterie.features.relay.handshake import RELAY_SERVICE
 from coterie.features.relay.issuer import RelayTokenIssuer
-from coterie.features.relay.records.cache_deletion import DELETION_SERVICE, CacheDeleter
+from coterie.features.relay.records.job_exchange import EXCHANGE_SERVICE, JobExchange
 from coterie.features.relay.records.routes import RecordRoutes
 from coterie.features.relay.server import RelayServer
 
@@ -25,6 +25,6 @@ def install(host: FeatureHost) -> None:
     host.streams.register(RELAY_SERVICE, relay.handle_stream)
     issuer = RelayTokenIssuer(relay, host.streams)
     host.extensions.job_tokens = issuer
-    deleter = CacheDeleter(host.node, host.streams, issuer.tokens)
-    host.streams.register(DELETION_SERVICE, deleter.handle_stream)
-    relay.records = RecordRoutes(host, deleter).answer
+    exchange = JobExchange(host.node, host.streams, issuer.tokens)
+    host.streams.register(EXCHANGE_SERVICE, exchange.handle_stream)
+    relay.records = RecordRoutes(host, exchange).answer

@@ -27,7 +27,8 @@ class BlobArtifactStore:
 
     `artifacts` returns the current artifacts of a run, and `caches` returns all caches, newest first. `fetch` downloads
     a missing blob or raises UserError; its other arguments are the size and whether the job requires the blob.
-    `added_artifacts` and `added_caches` go into the attempt's result, and `publish` announces a cache before that.
+    `added_artifacts` and `added_caches` go into the attempt's result. `publish` announces a cache before that, and
+    `announce_artifact` an artifact.
     """
 
     def __init__(
@@ -40,6 +41,7 @@ class BlobArtifactStore:
         put_file: Callable[[Path], Cid] | None = None,
         publish: Callable[[Cache], Awaitable[None]] | None = None,
         is_deleted: Callable[[Cache], bool] = lambda _: False,
+        announce_artifact: Callable[[Artifact], Awaitable[None]] | None = None,
     ) -> None:
         self._blobs = blobs
         self._run = run
@@ -47,6 +49,8 @@ class BlobArtifactStore:
         self._caches = caches
         self._fetch = fetch
         self._publish = publish
+        self._announce_artifact = announce_artifact
+        self._announced_count = 0
         self._put_file = put_file or blobs.put_file
         self._artifact_sizes: dict[Cid, int] = {}
         self._unavailable: set[Cid] = set()
@@ -83,6 +87,12 @@ class BlobArtifactStore:
         if not artifact.size_bytes or (known is not None and not known.size_bytes):
             artifact = replace(artifact, is_exclusive=False)  # a deletion makes the name available again
         self.added_artifacts = (*others, artifact)
+
+    async def publish_artifact(self, artifact: Artifact) -> None:
+        """A job can overwrite an artifact without limit, but must not write an event each time."""
+        if self._announce_artifact is not None and self._announced_count < ARTIFACTS_MAX:
+            self._announced_count += 1
+            await self._announce_artifact(artifact)
 
     def delete_artifact(self, name: str) -> None:
         """Delete an artifact from the run, if it exists."""

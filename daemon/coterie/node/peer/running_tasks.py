@@ -222,6 +222,10 @@ class RunningTasks:
         async def fetch(blob: Cid, size_bytes: int, is_required: bool) -> None:
             await blob_fetcher.require((blob,), (), RETURN_S_MAX if is_required else 0.0, task.account, size_bytes)
 
+        async def announce_artifact(artifact: Artifact) -> None:
+            if self._is_branch_result(self.replica.runs.get(task.run)):  # no other run can dispatch one
+                await self.record_save(Saved(task.run, task.task, task.claim, artifacts=(artifact,)))
+
         return BlobArtifactStore(
             self.blobs,
             task.run,
@@ -231,6 +235,7 @@ class RunningTasks:
             put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
             publish=lambda cache: self.record_save(Saved(task.run, task.task, task.claim, (cache,))),
             is_deleted=self.replica.coterie.is_cache_deleted,
+            announce_artifact=announce_artifact,
         )
 
     def _find_artifacts(self, task: StartTask, name: str) -> tuple[Artifact, ...]:
@@ -256,7 +261,7 @@ class RunningTasks:
             )
         if not crosses and self._is_branch_result(runs.get(task.run)) and not self._is_branch_result(run):
             raise UserError(f"run {name} is a submitted, debug or shadow run", "use a run that the repository started")
-        return runs.get_artifacts(run)
+        return runs.get_artifacts(run) if run.id == task.run else runs.get_artifacts_for_other_runs(run)
 
     def _is_branch_result(self, run: Run | None) -> bool:
         if run is None or run.origin is None or run.origin.is_trial:

@@ -30,7 +30,11 @@ class ArtifactStore(Protocol):
         ...
 
     def add_artifact(self, artifact: Artifact) -> None:
-        """Add an artifact to the run. Other jobs see it once the attempt has finished."""
+        """Add an artifact to the run. Its other jobs see it once the attempt has finished."""
+        ...
+
+    async def publish_artifact(self, artifact: Artifact) -> None:
+        """Let other runs see an added artifact while the attempt is running. May raise UserError."""
         ...
 
     def delete_artifact(self, name: str) -> None:

@@ -181,6 +181,12 @@ class RunQueries:
         """Return the newest artifact of each name."""
         return run.get_artifacts(self._state.authority)
 
+    def get_artifacts_for_other_runs(self, run: Run) -> tuple[Artifact, ...]:
+        """Like `get_artifacts`, with the uploads of running jobs. Such a job may have dispatched the reader."""
+        if self.has_ended(run):
+            return self.get_artifacts(run)
+        return run.get_artifacts_so_far(self._state.authority)
+
     def get_task(self, run: Run, task: str) -> TaskView:
         """Return a task, taking its needs and any cancellation into account."""
         return run.get_view(task, self._state.authority)

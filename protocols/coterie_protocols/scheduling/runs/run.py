@@ -13,6 +13,7 @@ from coterie_protocols.scheduling.runs.run_summary import RunOutcome
 from coterie_protocols.scheduling.runs.run_summary import RunStatus as RunStatus
 from coterie_protocols.scheduling.runs.run_tasks import RunTasks, blocks_dependents, get_effective_status
 from coterie_protocols.scheduling.tasks.long_outputs import locate_long_outputs
+from coterie_protocols.scheduling.tasks.task import list_saves_of_claim
 
 
 class Run(RunTasks):
@@ -185,6 +186,17 @@ class Run(RunTasks):
             latest = {item.name: (item, self.submission.header.time_ms) for item in self.submission.op.artifacts}
         latest |= {artifact.name: (artifact, done.op.ended_ms) for done in dones for artifact in done.op.artifacts}
         return tuple(replace(artifact, created_ms=ended_ms) for artifact, ended_ms in latest.values())
+
+    def get_artifacts_so_far(self, authority: Authority) -> tuple[Artifact, ...]:
+        """Like `get_artifacts`, with those that the attempts in progress have published."""
+        latest = {artifact.name: artifact for artifact in self.get_artifacts(authority)}
+        for task in self.specs:
+            task_state = self.get_task_state(task, authority)
+            if task_state.phase != "claimed" or task_state.claim is None:
+                continue
+            for header, op in list_saves_of_claim(self._records[task], task_state.claim, authority):
+                latest |= {artifact.name: replace(artifact, created_ms=header.time_ms) for artifact in op.artifacts}
+        return tuple(latest.values())
 
 
 @lru_cache(maxsize=1024)

@@ -72,7 +72,7 @@ def get_run_id(event: Event, index: int) -> RunId | None:
     op = event.ops[index]
     if isinstance(op, Submit):
         return compute_run_id(event.cid, index)
-    if isinstance(op, Saved) and op.has_state:
+    if isinstance(op, Saved) and op.changes_run:
         return op.run
     return op.run if isinstance(op, Claim | Release | Done | Expand | Cancel | Decision | Discard) else None
 
@@ -212,7 +212,7 @@ class RunRecords(DroppableRecords):
             case Discard() if op.run == self.id:
                 self._get_record(op.task).discards[header.cid] = (header, op)
                 self._invalidate_task(op.task)
-            case Saved(has_state=True) if op.run == self.id:
+            case Saved(changes_run=True) if op.run == self.id:
                 self._get_record(op.task).saves[header.cid] = (header, op)
                 self._invalidate_task(op.task)
             case Decision() if op.run == self.id:

@@ -170,8 +170,22 @@ def list_valid_claims(record: TaskRecord, authority: "Authority") -> list[ClaimR
     ]
 
 
+def list_saves_of_claim(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> list[tuple[Header, Saved]]:
+    """Return what the holder of a claim has saved under it, oldest first."""
+    saves = [
+        (header, op)
+        for header, op in record.saves.values()
+        if op.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
+    ]
+    return sorted(saves, key=lambda save: (save[0].lamport, save[0].cid))
+
+
 def _find_saving_attempts(record: TaskRecord, authority: "Authority") -> set[int]:
-    savers = {(op.claim, header.author) for header, op in record.saves.values() if authority.had_role(header, "work")}
+    savers = {
+        (op.claim, header.author)
+        for header, op in record.saves.values()
+        if op.has_state and authority.had_role(header, "work")
+    }
     if not savers:
         return set()
     return {claim.op.attempt for claim in list_valid_claims(record, authority) if (claim.cid, claim.author) in savers}

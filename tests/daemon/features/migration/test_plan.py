@@ -71,6 +71,14 @@ async def test_the_plan_names_a_dispatcher_that_stays_behind(world: World) -> No
     assert note.startswith("triage.yml")
 
 
+async def test_the_plan_names_a_dispatched_workflow_that_stays_behind(world: World) -> None:
+    staying = build_workflow(head="on: [issues, workflow_dispatch]")
+    push_workflows(world, triage=staying, mover=build_workflow("run: gh workflow run triage.yml"))
+    view = await world.migrate("plan")
+    [note] = [note for note in view.notes if "mover.yml cannot dispatch" in note]
+    assert note.startswith("triage.yml stays")
+
+
 async def test_each_reason_has_a_remedy_that_removes_it(world: World, capsys) -> None:
     login = "{uses: docker/login-action@v3, with: {registry: ghcr.io, password: '${{ secrets.%s }}'}}"
     push_workflows(

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
-from coterie_protocols.clock.ops import ATTEMPT_MAX, RULES_V2, RULES_V3, TASKS_MAX, Saved, Status, TaskSpec
+from coterie_protocols.clock.ops import ATTEMPT_MAX, RULES_V2, RULES_V3, TASKS_MAX, Artifact, Saved, Status, TaskSpec
 from coterie_protocols.clock.submission import RULES_V4, RULES_V5
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
@@ -337,3 +337,35 @@ def test_state_that_its_holder_saved_resets_the_lost_attempts(rules, author, sav
         case.pen.write(2, release(case.id, held, task="t", attempt=attempt))
     case.catch_up()
     assert case.view("t").status == status
+
+
+def test_only_the_attempt_in_progress_publishes_artifacts() -> None:
+    case = Case(rules=RULES_V5)
+    held = case.claim("t")
+
+    def publish(author: int, name: str) -> None:
+        case.pen.write(
+            author, Saved(case.id, "t", held.cid, artifacts=(Artifact(name, case.run.submission.op.plan, 1),))
+        )
+
+    def list_names() -> list[str]:
+        case.catch_up()
+        return [artifact.name for artifact in case.run.get_artifacts_so_far(case.observer.state.authority)]
+
+    publish(2, "own")
+    publish(3, "forged")
+    assert list_names() == ["own"]
+    assert case.run.get_artifacts(case.observer.state.authority) == ()
+    case.pen.write(3, claim(case.id, "t", 2, held))
+    assert list_names() == []
+
+
+def test_a_published_artifact_does_not_reset_the_lost_attempts() -> None:
+    case = Case(rules=RULES_V5)
+    held = None
+    for attempt in range(1, ATTEMPTS_LOST_MAX + 1):
+        held = case.pen.write(2, claim(case.id, "t", attempt, held))
+        case.pen.write(2, Saved(case.id, "t", held.cid, artifacts=(Artifact("a", case.run.submission.op.plan, 1),)))
+        case.pen.write(2, release(case.id, held, task="t", attempt=attempt))
+    case.catch_up()
+    assert case.view("t").status == "failure"

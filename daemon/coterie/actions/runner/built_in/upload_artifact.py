@@ -43,6 +43,7 @@ async def store_artifact(store: ArtifactStore, name: str, file: Path, overwrite:
     digest = await trio.to_thread.run_sync(compute_artifact_digest, file)
     artifact = Artifact(name, blob, size, unix_ms(), digest, is_exclusive=not overwrite)
     store.add_artifact(artifact)
+    await store.publish_artifact(artifact)
     return artifact
 
 

@@ -303,6 +303,9 @@ class GuardedArtifactStore:
         self._uploaded.add(artifact.name)
         self._store.add_artifact(replace(artifact, is_exclusive=False) if self._tolerant_steps else artifact)
 
+    async def publish_artifact(self, artifact: Artifact) -> None:
+        await self._store.publish_artifact(artifact)
+
     def delete_artifact(self, name: str) -> None:
         self._trace.block("it deleted an artifact")
         self._store.delete_artifact(name)

@@ -16,12 +16,14 @@ from coterie.features.relay.dependabot_rules import deny_to_dependabot
 from coterie.features.relay.grant import RelayedJob, RelayError
 from coterie.features.relay.records.call import RecordCall
 from coterie.features.relay.records.history import History
+from coterie.features.relay.records.job_exchange import JobExchange
 from coterie.forge.repositories.dispatch import DispatchCause, DispatchRequest, generate_nonce
 from coterie.node.interface import Node
 from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.names import RunId
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
+from coterie_protocols.sync.messages import STATE_VERSION
 from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 HOURLY_DISPATCHES_MAX: Final = 120
@@ -44,6 +46,7 @@ class _Body(BaseModel):
 @dataclass(frozen=True, slots=True)
 class JobDispatcher:
     history: History
+    exchange: JobExchange
     _locks: defaultdict[str, trio.Lock] = field(default_factory=lambda: defaultdict(trio.Lock))
 
     async def dispatch(self, call: RecordCall, name: str) -> Response | None:
@@ -60,6 +63,9 @@ class JobDispatcher:
         except ValidationError:
             raise RelayError("expected `ref`, and `inputs` with strings, numbers or booleans", 422) from None
         request = DispatchRequest(path=workflow.path, ref=body.ref, inputs=body.format_inputs())
+        # The new run must follow the job's uploads in the clock. An older release publishes none.
+        if call.job.member not in self.history.host.node.members.find_older_than(STATE_VERSION):
+            await self.exchange.synchronize(call.job, call.grant.job_token)
         run = await self._start(repository.id, request, call.job)
         if not body.return_run_details:
             return Response(HTTPStatus.NO_CONTENT)

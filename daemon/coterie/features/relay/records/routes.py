@@ -9,11 +9,11 @@ from coterie.actions.runner.service.http import Response
 from coterie.cluster.runs.missing_blobs import FileGone
 from coterie.features.host import FeatureHost
 from coterie.features.relay.grant import RelayError, build_permission_error
-from coterie.features.relay.records.cache_deletion import CacheDeleter
 from coterie.features.relay.records.caches import CacheRecords
 from coterie.features.relay.records.call import RecordCall
 from coterie.features.relay.records.dispatches import JobDispatcher, wait_for_predecessor
 from coterie.features.relay.records.history import History
+from coterie.features.relay.records.job_exchange import JobExchange
 from coterie.features.relay.records.runs import RunRecords
 from coterie.forge.client.responses import ApiError
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS
@@ -23,18 +23,19 @@ _ID: Final = "([0-9]{1,18})"
 
 
 class RecordRoutes:
-    def __init__(self, host: FeatureHost, deleter: CacheDeleter) -> None:
+    def __init__(self, host: FeatureHost, exchange: JobExchange) -> None:
         self._node = host.node
         history = History(host)
         runs = RunRecords(history)
-        caches = CacheRecords(deleter)
+        caches = CacheRecords(exchange)
         self._handlers: dict[str, Callable[..., Awaitable[Response | None]]] = {
             "GET /actions/workflows": runs.list_workflows,
             "GET /actions/workflows/(.+)/runs": runs.list_workflow_runs,
             "GET /actions/workflows/(.+)": runs.get_workflow,
-            "POST /actions/workflows/(.+)/dispatches": JobDispatcher(history).dispatch,
+            "POST /actions/workflows/(.+)/dispatches": JobDispatcher(history, exchange).dispatch,
             "GET /actions/runs": runs.list_runs,
             f"GET /actions/runs/{_ID}": runs.get_run,
+            f"GET /actions/runs/{_ID}/jobs": runs.refuse_jobs,
             f"GET /actions/runs/{_ID}/artifacts": runs.list_run_artifacts,
             "GET /actions/artifacts": runs.list_artifacts,
             f"GET /actions/artifacts/{_ID}/zip": runs.download_artifact,

@@ -1,8 +1,8 @@
 """The routes for workflows, runs and artifacts. A handler returns None for what only the forge can have."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlencode
@@ -10,14 +10,15 @@ from urllib.parse import urlencode
 import trio
 
 from coterie.actions.runner.service.http import Response, build_json_response
+from coterie.cluster.triggers.workflow_runs import compute_workflow_id
 from coterie.features.relay.api.api_relay import ApiRelay
 from coterie.features.relay.grant import TICKET_PARAMETER, RelayError
 from coterie.features.relay.records.call import PAGE_SIZE_MAX, Document, RecordCall
 from coterie.features.relay.records.history import History, Workflow
-from coterie.features.relay.records.run_filters import matches_query
+from coterie.features.relay.records.run_filters import is_in_period, matches_query
 from coterie.features.relay.upstream import read_json
 from coterie.formats.artifact_file import compute_artifact_id
-from coterie.system.wall_clock import format_forge_time
+from coterie.system.wall_clock import format_forge_time, unix_ms
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.authority.token_permissions import has_permission
@@ -31,7 +32,8 @@ class RunRecords:
 
     async def list_workflows(self, call: RecordCall) -> Response:
         own = await self.history.list_workflows(call.grant.repository)
-        others = await _list_on_forge(call, "workflows", own)
+        others = await _list_on_forge(call, "workflows", own, call.query)
+        others = [_give_numeric_id(item, call.grant.repository.full_name) for item in others]
         return call.paginate("workflows", [*map(Workflow.describe, own), *others])
 
     async def get_workflow(self, call: RecordCall, name: str) -> Response | None:
@@ -40,7 +42,7 @@ class RunRecords:
 
     async def list_runs(self, call: RecordCall) -> Response:
         own = await self.history.list_workflows(call.grant.repository)
-        runs = [*await self._select_runs(call, ""), *await _list_on_forge(call, "workflow_runs", own)]
+        runs = [*await self._select_runs(call, ""), *await _list_runs_on_forge(call, own)]
         return call.paginate("workflow_runs", sorted(runs, key=_read_creation_time, reverse=True))
 
     async def list_workflow_runs(self, call: RecordCall, name: str) -> Response | None:
@@ -52,6 +54,11 @@ class RunRecords:
             if document := await self._describe_run(call, run):
                 return build_json_response(document)
         return None
+
+    async def refuse_jobs(self, call: RecordCall, number: str) -> None:
+        """Gitea would answer that a run which it does not know has no jobs."""
+        if any(self.history.iter_runs(call.grant.repository, number=int(number))):
+            raise RelayError("the job's token cannot list the jobs of a run in the coterie; use its `conclusion`")
 
     async def list_artifacts(self, call: RecordCall) -> Response:
         return await self._list_artifacts(call, self.history.iter_runs(call.grant.repository))
@@ -67,7 +74,7 @@ class RunRecords:
             for artifact in self._get_artifacts(run):
                 if compute_artifact_id(artifact) != int(number):
                     continue
-                download = self.history.host.daemon.open_artifact(run.id, artifact.name)
+                download = self.history.host.daemon.open_found_artifact(run, artifact)
                 chunks = await call.upstream.resources.enter_async_context(download)
                 if TICKET_PARAMETER in call.query:
                     return Response(HTTPStatus.OK, {"content-type": "application/zip"}, chunks)
@@ -108,7 +115,8 @@ class RunRecords:
         return call.paginate("artifacts", sorted(selected, key=_read_creation_time, reverse=True))
 
     def _get_artifacts(self, run: Run) -> list[Artifact]:
-        return [artifact for artifact in self.history.host.node.runs.get_artifacts(run) if artifact.size_bytes]
+        artifacts = self.history.host.node.runs.get_artifacts_for_other_runs(run)
+        return [artifact for artifact in artifacts if artifact.size_bytes]
 
 
 def _describe_artifact(call: RecordCall, artifact: Artifact, run: Document) -> Document:
@@ -134,17 +142,42 @@ def _describe_artifact(call: RecordCall, artifact: Artifact, run: Document) -> D
 
 def _read_creation_time(item: Document) -> float:
     text = item.get("created_at") or item.get("started_at")  # Gitea has only the latter
-    return datetime.fromisoformat(text).timestamp() if text else 0.0
+    time_s = datetime.fromisoformat(text).timestamp() if text else 0.0
+    return time_s if time_s > 0 else unix_ms() / 1000  # a run that has not started is among the newest
 
 
-async def _list_on_forge(call: RecordCall, key: str, own: Sequence[Workflow]) -> list[Document]:
-    """Return the forge's items for the same request, except those of the workflows that run here."""
+def _give_numeric_id(workflow: Document, full_name: str) -> Document:
+    """Gitea uses file names as IDs, and `gh` rejects a list that has one."""
+    if isinstance(workflow.get("id"), int):
+        return workflow
+    return {**workflow, "id": compute_workflow_id(full_name, workflow.get("path", ""))}
+
+
+async def _list_runs_on_forge(call: RecordCall, own: Sequence[Workflow]) -> list[Document]:
+    host = call.grant.host
+    if host is None or host.dialect.filters_runs_by_actor_and_date:
+        return await _list_on_forge(call, "workflow_runs", own, call.query)
+    query = dict(call.query)
+    actor = query.pop("actor", "")
+    period = query.pop("created", "")
+    runs = await _list_on_forge(call, "workflow_runs", own, query)
+    if actor:
+        runs = [run for run in runs if (run.get("actor") or {}).get("login") == actor]
+    if period:
+        runs = [run for run in runs if is_in_period(datetime.fromtimestamp(_read_creation_time(run), UTC), period)]
+    return runs
+
+
+async def _list_on_forge(
+    call: RecordCall, key: str, own: Sequence[Workflow], query: Mapping[str, str]
+) -> list[Document]:
+    """Return the forge's items for the same route, except those of the workflows that run here."""
     items: list[Document] = []
     if not has_permission(call.grant.permissions, "actions", "read"):
         return items
     for page in range(1, FORGE_PAGES_MAX + 1):
         call.quota.require(call.rules.api_authorization, call.path)
-        request = call.request.with_query(urlencode({**call.query, "per_page": PAGE_SIZE_MAX, "page": page}))
+        request = call.request.with_query(urlencode({**query, "per_page": PAGE_SIZE_MAX, "page": page}))
         response = await ApiRelay(call.rules, call.upstream).handle(request, call.forge_url, call.path)
         if response.status in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND):  # it has no Actions, or hides them
             break

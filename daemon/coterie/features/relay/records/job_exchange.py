@@ -1,7 +1,7 @@
-"""Has the machine of a job record the deletions that the relay allows.
+"""Brings a relay up to date with the machine of a job, and has that machine record the job's deletions of caches.
 
 That machine decides whether the job's next step can save the key again, so it must be the first to know. The relay then
-waits for that machine's events, so a job always sees its own saves and deletions.
+waits for that machine's events, so a job, and any run that it dispatches, sees what it has uploaded, saved and deleted.
 """
 
 import hmac
@@ -20,7 +20,7 @@ from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.clock.ops import Cache, Saved
 from coterie_protocols.names import Cid, PeerId, RunId
 
-DELETION_SERVICE: Final = "cache-deletion"
+EXCHANGE_SERVICE: Final = "job-exchange"
 EXCHANGE_S_MAX: Final = 30.0
 
 
@@ -40,7 +40,7 @@ class _Reply(BaseModel):
 
 
 @dataclass(frozen=True, slots=True)
-class CacheDeleter:
+class JobExchange:
     """Both sides of the exchange. `tokens` has those of this machine's running jobs."""
 
     node: Node
@@ -57,13 +57,13 @@ class CacheDeleter:
             return
         try:
             with trio.fail_after(EXCHANGE_S_MAX):
-                async with self.streams.connect(job.member, DELETION_SERVICE) as stream:
+                async with self.streams.connect(job.member, EXCHANGE_SERVICE) as stream:
                     await send_message(stream, request)
                     reply = await receive_message(stream, _Reply)
                 await self.node.wait_for_events(reply.heads)
         except (Unreachable, trio.BrokenResourceError, trio.TooSlowError):
             name = self.node.members.get_name(job.member)
-            message = f"{name} did not confirm its caches; try again, or upgrade it if it runs an older release"
+            message = f"{name} did not confirm the job's files; try again, or upgrade it if it runs an older release"
             raise RelayError(message, HTTPStatus.SERVICE_UNAVAILABLE) from None
 
     async def handle_stream(self, _member: PeerId, stream: trio.abc.Stream) -> None:
