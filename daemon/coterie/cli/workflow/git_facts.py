@@ -62,12 +62,15 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
     parents, _, title = rest.partition("\n")
     default, base = _find_default_branch(results["branches"])
     ref = results["ref"]
-    tag = "" if ref else query_git(directory, *_TAG_QUERY)
+    ref_type = "branch" if ref else ""
+    if not ref and (tag := query_git(directory, *_TAG_QUERY)):
+        ref = f"refs/tags/{tag}"
+        ref_type = "tag"
     facts = RunMetadata(
         sha=sha,
-        ref=ref or (f"refs/tags/{tag}" if tag else ""),
-        ref_name=ref.removeprefix("refs/heads/") or tag,
-        ref_type="branch" if ref else "tag" if tag else "",
+        ref=ref,
+        ref_name=ref.split("/", 2)[-1],
+        ref_type=ref_type,
         repository=choose_recorded_name(paths, get_recorded()) if names.folder else derive_full_name(root, url),
     )
     details = RunMetadata(

@@ -82,7 +82,8 @@ class Dispatcher:
 
     async def dispatch(self, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]) -> RunId:
         """Run a workflow at the current head of a ref. Raise UserError on failure."""
-        request, nonce = DispatchRequest(path=path, ref=ref, inputs=inputs), generate_nonce()
+        request = DispatchRequest(path=path, ref=ref, inputs=inputs)
+        nonce = generate_nonce()
         node = self.sync.starter.node
         try:
             if (subscription := await self.subscribe(repository_id)) is not None:
