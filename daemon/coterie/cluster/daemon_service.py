@@ -277,23 +277,20 @@ class DaemonService:
         artifacts = {artifact.name: artifact for artifact in self._find_artifacts(run)}
         if name not in artifacts:
             raise NotFound(f"the run has no artifact {name!r}", suggest_names(name, artifacts))
-        async with self.open_found_artifact(run, artifacts[name]) as chunks:
-            yield chunks
-
-    @asynccontextmanager
-    async def open_found_artifact(self, run: Run, artifact: Artifact) -> AsyncGenerator[AsyncIterator[bytes]]:
-        workers = sorted({claim.author for task in run.specs for claim in run.get_claims(task)})
+        workers = {claim.author for task in run.specs for claim in run.get_claims(task)}
         try:
-            await self.blob_fetcher.require((artifact.blob,), workers)
+            await self.blob_fetcher.require((artifacts[name].blob,), sorted(workers))
         except TryLater:
             missing_blobs = MissingBlobErrors(self._replica, self.blobs, self.network)
-            raise missing_blobs.build_error(run, f"the artifact {artifact.name}", artifact.blob, workers) from None
-        async with aclosing(read_blob(self.blobs, artifact.blob, 0)) as chunks:
+            raise missing_blobs.build_error(
+                run, f"the artifact {name}", artifacts[name].blob, sorted(workers)
+            ) from None
+        async with aclosing(read_blob(self.blobs, artifacts[name].blob, 0)) as chunks:
             yield chunks
 
     def _find_artifacts(self, run: Run) -> tuple[Artifact, ...]:
         renamed = (conflict.renamed for conflict in find_artifact_conflicts(run, self._replica.runs))
-        artifacts = (*self._replica.runs.get_artifacts(run), *renamed)
+        artifacts = (*self._replica.runs.get_published_artifacts(run), *renamed)
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
     def _build_view(self, run: Run, cache: JobViewCache | None = None) -> RunView:

@@ -23,8 +23,6 @@ from coterie.cluster.views import (
     ValueView,
     VerifyView,
 )
-from coterie_protocols.clock.ops import Artifact
-from coterie_protocols.scheduling.runs.run import Run
 
 
 class Values(Protocol):
@@ -79,10 +77,6 @@ class RunViews(Protocol):
 
     def open_artifact(self, prefix: str, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
-        ...
-
-    def open_found_artifact(self, run: Run, artifact: Artifact) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """Like `open_artifact`, also for one that a running job has published."""
         ...
 
     def render_metrics(self) -> bytes:

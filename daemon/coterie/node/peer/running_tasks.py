@@ -261,7 +261,7 @@ class RunningTasks:
             )
         if not crosses and self._is_branch_result(runs.get(task.run)) and not self._is_branch_result(run):
             raise UserError(f"run {name} is a submitted, debug or shadow run", "use a run that the repository started")
-        return runs.get_artifacts(run) if run.id == task.run else runs.get_artifacts_for_other_runs(run)
+        return runs.get_artifacts(run) if run.id == task.run else runs.get_published_artifacts(run)
 
     def _is_branch_result(self, run: Run | None) -> bool:
         if run is None or run.origin is None or run.origin.is_trial:

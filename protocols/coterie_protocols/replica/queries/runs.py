@@ -181,8 +181,8 @@ class RunQueries:
         """Return the newest artifact of each name."""
         return run.get_artifacts(self._state.authority)
 
-    def get_artifacts_for_other_runs(self, run: Run) -> tuple[Artifact, ...]:
-        """Like `get_artifacts`, with the uploads of running jobs. Such a job may have dispatched the reader."""
+    def get_published_artifacts(self, run: Run) -> tuple[Artifact, ...]:
+        """Like `get_artifacts`, with the uploads of running jobs. They are for people and for other runs."""
         if self.has_ended(run):
             return self.get_artifacts(run)
         return run.get_artifacts_so_far(self._state.authority)

@@ -74,7 +74,7 @@ class RunRecords:
             for artifact in self._get_artifacts(run):
                 if compute_artifact_id(artifact) != int(number):
                     continue
-                download = self.history.host.daemon.open_found_artifact(run, artifact)
+                download = self.history.host.daemon.open_artifact(run.id, artifact.name)
                 chunks = await call.upstream.resources.enter_async_context(download)
                 if TICKET_PARAMETER in call.query:
                     return Response(HTTPStatus.OK, {"content-type": "application/zip"}, chunks)
@@ -115,7 +115,7 @@ class RunRecords:
         return call.paginate("artifacts", sorted(selected, key=_read_creation_time, reverse=True))
 
     def _get_artifacts(self, run: Run) -> list[Artifact]:
-        artifacts = self.history.host.node.runs.get_artifacts_for_other_runs(run)
+        artifacts = self.history.host.node.runs.get_published_artifacts(run)
         return [artifact for artifact in artifacts if artifact.size_bytes]
 
 
