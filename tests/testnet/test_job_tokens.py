@@ -87,8 +87,16 @@ def gitea():
         yield server
 
 
+@pytest.fixture
+def unused_gitea():
+    """Gitea numbers the releases and labels of all repositories together."""
+    with serve_gitea() as server:
+        yield server
+
+
 @pytest.mark.needs_tool("gitea")
-def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea, monkeypatch):
+def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, unused_gitea, monkeypatch):
+    gitea = unused_gitea
     library = gitea.create_repository("library", tmp_path / "library", private=False)
     library_commit = library.commit({"code": ""})
     library.git("push", "--quiet", "origin", "main")
