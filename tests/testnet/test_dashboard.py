@@ -156,9 +156,13 @@ def test_workflow_can_be_dispatched_with_inputs_by_keyboard(daemon: DaemonProces
     assert b"level 7 dry true" in b"".join(daemon.client.log(run["run"], "look", None, follow=False))
 
 
-def test_input_step_can_be_answered(daemon: DaemonProcess, chromium: Browser) -> None:
+def test_input_step_can_be_answered(daemon: DaemonProcess, chromium: Browser, tmp_path: Path) -> None:
+    file = tmp_path / "answered.yml"
+    file.write_text(INPUT_WORKFLOW.replace("words", "answered").replace("Release?", "Publish?"))
+    submitted = daemon.run_command("workflow", "submit", file)
+    assert submitted.code == 0, submitted.stderr
     script = """
-        await page.getByRole("link", { name: "Release?" }).click();
+        await page.getByRole("link", { name: "Publish?" }).click();
         const button = page.getByRole("button", { name: "Submit" });
         await button.click();
         const isMissing = await page.getByLabel("who").evaluate((field) => field.validity.valueMissing);
