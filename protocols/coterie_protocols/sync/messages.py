@@ -82,7 +82,9 @@ STATE_VERSION: Final = 8
 """The first version that runs jobs with state, and holds their saves."""
 REPAIR_VERSION: Final = 8
 """The first version that hands over duties while it is unfit, repairs copies, and follows version 5 of the rules."""
-VERSION: Final = 8
+COMMAND_VERSION: Final = 9
+"""The version of release 0.7.0, the first that reads the versioned formats of a command."""
+VERSION: Final = 9
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
 QUEUED: Final = "queued"

@@ -8,6 +8,7 @@ from coterie_protocols.clock.ops import Role
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.sync.messages import (
+    COMMAND_VERSION,
     FINALITY_VERSION,
     HORIZON_PARTS_VERSION,
     OWNERS_VERSION,
@@ -24,6 +25,7 @@ _VERSIONS: Final = {
     "0.4.0": PEOPLE_VERSION,
     "0.5.0": REUSE_VERSION,
     "0.6.0": OWNERS_VERSION,
+    "0.7.0": COMMAND_VERSION,
 }
 _RUNNERS: Final[tuple[Role, ...]] = ("work", "admin")
 """The roles that approve and run jobs. An admin can give itself any role."""

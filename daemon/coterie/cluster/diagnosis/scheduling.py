@@ -9,7 +9,7 @@ from coterie.cluster.views import ObstacleView
 from coterie.formats.humanize import NAMES_MAX, format_binary_size, format_names
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import CONTAINERS_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL
+from coterie_protocols.names import COMMAND_LABEL, CONTAINERS_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL
 from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
@@ -169,6 +169,8 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     if reason := find_image_rejection(replica, peer, spec):
         return reason
     if not capacity.offers(peer, spec.labels):
+        if COMMAND_LABEL in spec.labels:
+            return "runs a release before 0.7.0, which does not support this job's options"
         if STATE_LABEL in spec.labels:
             return "runs a release before 0.6.0, which cannot save a job's state"
         release = "0.5.0" if IMAGE_PLANNING_LABEL in spec.labels else "0.3.0"

@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import EXPANSION_LABEL, IMAGE_PLANNING_LABEL, IMPLICIT_LABELS, STATE_LABEL
+from coterie_protocols.names import COMMAND_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, IMPLICIT_LABELS, STATE_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.resources import (
@@ -41,6 +41,7 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
 from coterie_protocols.sync.messages import (
+    COMMAND_VERSION,
     DISK,
     FINALITY_VERSION,
     IMAGES_VERSION,
@@ -304,6 +305,7 @@ class Candidates:
             version_min = PACKED_TREES_VERSION if EXPANSION_LABEL in labels else FINALITY_VERSION
             version_min = IMAGES_VERSION if IMAGE_PLANNING_LABEL in labels else version_min
             version_min = STATE_VERSION if STATE_LABEL in labels else version_min
+            version_min = COMMAND_VERSION if COMMAND_LABEL in labels else version_min
             if announcement is not None and announcement.version < version_min:
                 return False
         own = self.get_labels(peer)
