@@ -24,7 +24,7 @@ from coterie.features.state.snapshots import Snapshot, StateDirectory
 from coterie.formats.quantities import parse_duration_s
 from coterie.system.disk import DISK_FULL_ERRNOS, DISK_FULL_HINT, DiskFailed
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.names import STATE_ACTION, STATE_NAME_PATTERN, STATE_NAME_RULE
+from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
 
 INTERVAL_S_MIN: Final = 1.0
 _CONTAINER_COMMAND: Final = f'#!/bin/sh\nexec {CONTAINER_PYTHON} -I -m {request.__name__} "$@"\n'
@@ -39,7 +39,7 @@ async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> N
     """Raise ActionFailed, or UserError if another machine should try."""
     interval_s = _read_interval(call, job)
     path = _read_path(call)
-    _refuse_later_checkout(call, path)
+    job.state_directory = path
     if isinstance(keeper, NamedKeeper):
         job.cleanup.push_async_callback(_end_turn, job, keeper)
     directory = await restore_directory(call, job, keeper, path)
@@ -117,16 +117,6 @@ def _read_path(call: ActionCall) -> Path:
         if top != "work" and has_image_path(workspace.image_root, f"{HOSTED_HOME}/{top}"):
             raise ActionFailed(f"~/{top} belongs to the job's image, so it cannot be saved; choose another `path`")
     return path
-
-
-def _refuse_later_checkout(call: ActionCall, path: Path) -> None:
-    """A checkout cleans its directory, and the next save would then replace the state by what is left."""
-    for step in reversed(call.job_steps):
-        action = (step.uses or "").lower().partition("@")[0]
-        if action == STATE_ACTION:
-            return
-        if action == "actions/checkout" and path.is_relative_to(call.workspace.source / step.with_.get("path", "")):
-            raise ActionFailed(f"actions/checkout would delete the restored state; put it before {STATE_ACTION}")
 
 
 async def _unpack(directory: StateDirectory, snapshot: Snapshot, database: StateDatabase) -> None:

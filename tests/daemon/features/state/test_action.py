@@ -164,6 +164,22 @@ async def test_a_mistake_fails_with_its_cause(harness, steps: str, message: str)
     assert message in harness.log.text
 
 
+@pytest.mark.parametrize(
+    ("path", "is_refused"), [(".", True), ("${{ github.workspace }}/x/../data", True), ("link", True), ("other", False)]
+)
+async def test_a_nested_checkout_cannot_delete_the_state(harness, path: str, is_refused: bool) -> None:
+    composite = "runs:\n  using: composite\n  steps:\n  - "
+    files = {
+        "outer/action.yml": composite + "uses: ./inner",
+        "inner/action.yml": composite + f"{{uses: Actions/Checkout@v4, with: {{path: '{path}'}}}}",
+    }
+    await harness.run_with_files(
+        files, PERIODIC + "- run: echo kept >data/file; ln -s . link\n- uses: ./outer\n- run: exit 1"
+    )
+    assert ("would delete the restored state" in harness.log.text) == is_refused, harness.log.text
+    assert await harness.read_saved() == "kept"
+
+
 @pytest.mark.system
 async def test_a_container_saves_only_on_request(tmp_path) -> None:
     require_container_engine()

@@ -3,6 +3,7 @@
 Source: actions/runner, src/Runner.Worker/ActionRunner.cs and Handlers/CompositeActionHandler.cs.
 """
 
+import os
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -10,7 +11,7 @@ from typing import Final, assert_never, cast
 
 from coterie.actions.runner.actions.built_in_call import build_call
 from coterie.actions.runner.actions.program_action import run_docker, run_javascript
-from coterie.actions.runner.built_in.action import ActionFailed, BuiltInAction
+from coterie.actions.runner.built_in.action import ActionFailed, BuiltInAction, get_input
 from coterie.actions.runner.built_in.helper_process import find_container_problem
 from coterie.actions.runner.jobs.job_state import JobRuntimeState
 from coterie.actions.runner.jobs.job_trace import find_own_commit
@@ -23,6 +24,7 @@ from coterie.actions.runner.steps.step_use import (
     StepScope,
     StepStopped,
 )
+from coterie_protocols.names import STATE_ACTION
 from coterie_protocols.workflow.expressions import interpolate
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.syntax.action_file import ActionFile, Composite, Docker, JavaScript
@@ -51,6 +53,8 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
     if step.stage == "post" and step.use.state and isinstance(definition, BuiltInAction):
         omitted += definition.settled
     inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition, omitted))
+    if remote and remote.key.endswith("/checkout") and step.stage == "main":  # also forks of actions/checkout
+        _refuse_checkout_over_state(step, remote.key, inputs)
     trace = step.job.config.trace
     if isinstance(definition, BuiltInAction):
         if step.stage == "main":
@@ -80,6 +84,24 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
             await run_docker(step, definition.runs, action.directory, inputs)
         case _:
             assert_never(definition.runs)
+
+
+def _refuse_checkout_over_state(step: StepContext, key: str, inputs: Mapping[str, str]) -> None:
+    """A checkout cleans its directory, and the next save would then replace the state by what is left.
+
+    This cannot be checked before the step starts, because a checkout can be part of a local action that an earlier step
+    has fetched, and its `path` can be an expression.
+    """
+    state = step.job.running_job.state_directory
+    if state is None:
+        return
+    call = build_call(step, inputs)
+    directory = call.workspace.source / call.workspace.to_host(get_input(call, "path"))
+    if Path(os.path.realpath(state)).is_relative_to(os.path.realpath(directory)):
+        raise JobStepFailed(
+            f"{key} would delete the restored state; put it before {STATE_ACTION}, "
+            "or keep the state outside the checkout, such as in ~/data"
+        )
 
 
 def _bind_feature(step: StepContext, key: str, declared: BuiltInAction) -> BuiltInAction:

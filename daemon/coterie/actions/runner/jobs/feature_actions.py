@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
@@ -52,6 +53,8 @@ class RunningJob:
     actions: set[str] = field(default_factory=set[str])
     """The features' actions that it has started."""
     steps: trio.CancelScope = field(default_factory=trio.CancelScope)
+    state_directory: Path | None = None
+    """The host path of the directory that `coterie/state` restores. The runner refuses a checkout over it."""
     last_look: LastLook | None = None
     on_success: Callable[[], Awaitable[None]] | None = None
     """Runs after the last step, if all have succeeded. Raises ActionFailed to fail the job."""
