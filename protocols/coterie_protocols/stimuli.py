@@ -300,6 +300,8 @@ class TaskEnded:
     ineligible: bool = False
     unstarted: bool = False
     """Whether the attempt ended before any step had begun."""
+    declined: bool = False
+    """Whether this peer leaves only this task to others, for example because it may not have a volume."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -177,6 +177,7 @@ class Scheduler:
         for key in keys:
             self._close(key)
             self.claimer.local_attempts.pop(key, None)
+            self.claimer.declined.pop(key, None)
             self.conditions.evaluations.pop(key, None)
         for cid, held in self.held.items():
             if held.key in keys:
@@ -364,6 +365,8 @@ class Scheduler:
         """Return the ops that record the outcome of a locally executed task."""
         if stimulus.ineligible:
             self.claimer.mark_ineligible(stimulus.run, stimulus.reason)
+        if stimulus.declined:
+            self.claimer.declined[stimulus.run, stimulus.task] = stimulus.reason
         return self.held.on_task_ended(stimulus)
 
     def drop_unstarted(self, reason: str) -> list[Op]:

@@ -221,7 +221,8 @@ def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_reje
     if is_rejected:
         return f"no machine may run it: see `coterie explain {run.id}`"
     eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]
-    return _explain_unclaimed(eligible, replica, run) or _explain_resource_wait(eligible, view.spec, replica)
+    reason = _explain_unclaimed(eligible, replica, run, view.spec.id)
+    return reason or _explain_resource_wait(eligible, view.spec, replica)
 
 
 def _explain_resource_wait(eligible: Sequence[PeerId], spec: TaskSpec, replica: ReplicaQueries) -> str:
@@ -237,7 +238,7 @@ def _explain_resource_wait(eligible: Sequence[PeerId], spec: TaskSpec, replica: 
     return f"waiting for resources: {'; '.join(details)}"
 
 
-def _explain_unclaimed(eligible: Sequence[PeerId], replica: ReplicaQueries, run: Run) -> str:
+def _explain_unclaimed(eligible: Sequence[PeerId], replica: ReplicaQueries, run: Run, task: str) -> str:
     """Explain why no eligible member has claimed a task. Return an empty string if one is about to."""
     capacity, name_of = replica.capacity, replica.members.get_name
     accepting = [peer for peer in eligible if capacity.get_slots(peer)]
@@ -250,12 +251,12 @@ def _explain_unclaimed(eligible: Sequence[PeerId], replica: ReplicaQueries, run:
             return f"the machines that could run it are paused: {format_names(paused)}"
         return "no eligible machine is accepting jobs: run `coterie status` on each"
     online = [peer for peer in accepting if replica.members.is_online(peer)]
-    reason = _explain_busy(online, replica, run) if online else "all eligible machines are offline"
+    reason = _explain_busy(online, replica, run, task) if online else "all eligible machines are offline"
     offline = [name_of(peer) for peer in accepting if peer not in online] if reason else []
     return f"{reason}{'; offline' if online else ''}: {format_names(offline)}" if offline else reason
 
 
-def _explain_busy(online: Sequence[PeerId], replica: ReplicaQueries, run: Run) -> str:
+def _explain_busy(online: Sequence[PeerId], replica: ReplicaQueries, run: Run, task: str) -> str:
     """Explain why the given online members cannot claim another task now."""
     assert run.submission is not None, "only submitted runs are shown"
     capacity, submission = replica.capacity, run.submission
@@ -268,7 +269,7 @@ def _explain_busy(online: Sequence[PeerId], replica: ReplicaQueries, run: Run) -
         return f"no free slots on {machines}"
     if all(capacity.get_reached_limits(peer, submission.header.author, RUNNING) for peer in free):
         return "the submitter has reached its limit of running tasks on every machine with a free slot"
-    if (reason := capacity.get_ineligibility_reason(run.id)) is not None:
+    if (reason := capacity.get_ineligibility_reason(run.id, task)) is not None:
         return f"another machine must run it: {reason}"
     return ""
 

@@ -143,7 +143,7 @@ class RunningTasks:
     async def _run(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, scope: trio.CancelScope) -> None:
         started_ms = self.wall_ms()
         result: TaskResult | None = None
-        reason, ineligible = "", False
+        reason, ineligible, declined = "", False, False
         store = self._create_artifact_store(task, blob_fetcher)
         try:
             with scope, self._track_unfinished(task):
@@ -155,10 +155,10 @@ class RunningTasks:
                 log.exception("task failed with an internal error", run=task.run, task=task.task)
                 result = TaskResult("failure", reason=self._describe_unexpected(errors))
             else:
-                reason, ineligible = (
-                    user_error.message,
-                    isinstance(user_error, NotARecipient | DeniedByPolicy | QuotaExceeded),
-                )
+                reason = user_error.message
+                # Secrets and quotas are the same for a whole run. Volumes, images and actions differ between its jobs.
+                ineligible = isinstance(user_error, NotARecipient | QuotaExceeded)
+                declined = isinstance(user_error, DeniedByPolicy)
         self._preparing.discard(task.claim)
         refusal = self._refusals.pop(task.claim, None)
         if scope.cancelled_caught:
@@ -175,7 +175,7 @@ class RunningTasks:
         unstarted = self.steps.pop(task.claim, None) is None and task.worker is None
         if result is None or result.status == "failure":
             await self.find_fault()  # this must come first, because it decides whether a release counts
-        await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted))
+        await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted, declined))
 
     async def evaluate_condition(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher) -> None:
         """Report whether an unclaimed job is skipped. After an error, the job is claimed as usual and reports it."""

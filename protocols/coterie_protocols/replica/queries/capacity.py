@@ -151,9 +151,9 @@ class CapacityQueries:
         candidates = self._scheduler.candidates
         return candidates.is_isolated() and candidates.requires_connectivity(at_most_once)
 
-    def get_ineligibility_reason(self, run: RunId) -> str | None:
-        """Return why this peer leaves a run to other members, or None if it does not."""
-        return self._scheduler.claimer.ineligible.get(run)
+    def get_ineligibility_reason(self, run: RunId, task: str) -> str | None:
+        """Return why this peer leaves a task to other members, or None if it does not."""
+        return self._scheduler.claimer.get_ineligibility_reason((run, task))
 
     def list_source_fetchers(self, run: Run) -> list[PeerId]:
         """Return the online members that may fetch a run's source tree, the most likely first."""

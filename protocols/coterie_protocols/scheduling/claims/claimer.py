@@ -63,6 +63,8 @@ class Claimer:
     stopping: bool = False
     ineligible: dict[RunId, str] = field(default_factory=dict[RunId, str])
     """The runs that this peer cannot execute, each with the reason."""
+    declined: dict[TaskKey, str] = field(default_factory=dict[TaskKey, str])
+    """The single tasks that this peer has declined, each with the reason."""
     local_attempts: dict[TaskKey, set[int]] = field(default_factory=dict[TaskKey, set[int]])
     """The attempts of unfinished tasks that this peer has claimed since it started."""
     _blob_watches: dict[Cid, WatchBlob] = field(default_factory=dict[Cid, WatchBlob])
@@ -114,7 +116,8 @@ class Claimer:
             open_task.counts_toward_limit = False  # queued for a worker, so exempt from this machine's queue limit
             self.workers.add(open_task)
             return
-        open_task.counts_toward_limit = run.id not in self.ineligible and self.candidates.can_execute(open_task)
+        is_eligible = self.get_ineligibility_reason(key) is None
+        open_task.counts_toward_limit = is_eligible and self.candidates.can_execute(open_task)
         if not is_finished and not run.specs[key[1]].deferred:  # a placeholder runs no steps
             open_task.may_spread, open_task.is_conditional = attempt == 1, run.specs[key[1]].conditional
             self._watch_large_inputs(open_task, run)
@@ -154,6 +157,7 @@ class Claimer:
     def drop_task(self, key: TaskKey, run: Run) -> None:
         """Drop the local state of a finished task. If the run is over, drop the local state of the run too."""
         self.local_attempts.pop(key, None)
+        self.declined.pop(key, None)
         if run.id in self.ineligible and run.is_over(self.candidates.state.authority):
             del self.ineligible[run.id]
 
@@ -164,9 +168,14 @@ class Claimer:
             # The task returns to the waiting state, now indefinitely.
             self.open_tasks.add(replace(open_task, counts_toward_limit=False))
 
+    def get_ineligibility_reason(self, key: TaskKey) -> str | None:
+        """Return why this peer leaves a task to other members, or None if it does not."""
+        return self.declined.get(key, self.ineligible.get(key[0]))
+
     def reevaluate_open_tasks(self) -> None:
         """Determine again which open tasks this peer can execute. Due tasks return to the waiting state."""
         self.ineligible.clear()  # the previous policy may have been the reason
+        self.declined.clear()
         for open_task in list(self.open_tasks):
             self.open_tasks.add(replace(open_task, counts_toward_limit=self.candidates.can_execute(open_task)))
         for open_task in list(self.workers):
@@ -346,7 +355,7 @@ class Claimer:
         return delays
 
     def _is_blocked(self, open_task: OpenTask, is_isolated: bool) -> bool:
-        return open_task.key[0] in self.ineligible or (
+        return self.get_ineligibility_reason(open_task.key) is not None or (
             is_isolated and self.candidates.requires_connectivity(open_task.careful)
         )
 

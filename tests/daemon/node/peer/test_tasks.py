@@ -170,6 +170,27 @@ async def test_rejected_run_is_left_to_other_members_with_a_reason(
     assert job.reason.startswith("another machine must run it: ")
 
 
+async def test_a_declined_job_does_not_block_the_other_jobs_of_its_run(
+    autojump_clock: MockClock, harness: PeerHarness
+) -> None:
+    tasks = [f"job{number}" for number in range(12)]  # more than there are slots
+    started: list[str] = []
+
+    async def decline_first(task: StartTask, log: LogWriter, report: Callable[[str], None]) -> TaskResult:
+        started.append(task.task)
+        if task.task == started[0]:
+            raise DeniedByPolicy("it may not have the volume")
+        return TaskResult("success")
+
+    harness.runner.work = decline_first
+    async with harness.start():
+        run = await harness.peer.node.submit(make_submit_op(harness, *tasks))
+        await trio.sleep(600)
+        assert sorted(started) == sorted(tasks)
+        await harness.peer.node.cancel(run, "no machine may run it")
+        assert not harness.replica.scheduler.claimer.declined
+
+
 async def test_internal_error_details_are_not_replicated(autojump_clock: MockClock, harness: PeerHarness) -> None:
     async def fail(task: StartTask, log: LogWriter, report: Callable[[str], None]) -> TaskResult:
         raise ValueError("no such key: hunter2")
