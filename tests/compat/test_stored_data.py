@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 import pytest
 
+from coterie import Client
 from support.real_daemon import DaemonProcess, kill_on_exit, make_isolated_env, until
 
 pytestmark = pytest.mark.daemons
@@ -28,7 +29,9 @@ FOURTH_FORMAT = [path for path in THIRD_FORMAT if path.name != "data-c6ffc08.tgz
 """Data from 0.4.0 and later, which adds test reports, reused results, deployments and OpenID Connect keys."""
 FIFTH_FORMAT = [path for path in FOURTH_FORMAT if path.name != "data-3e4402d.tgz"]
 """Data from 0.5.0 and later, which adds servers, shared settings, the values of patterns, and images."""
-LAST_RELEASE = Path(__file__).with_name("data-e10bac1.tgz")
+SIXTH_FORMAT = [path for path in FIFTH_FORMAT if path.name != "data-e10bac1.tgz"]
+"""Data from 0.6.0 and later, which adds commands, distributed maps and named states."""
+LAST_RELEASE = Path(__file__).with_name("data-ea651a0.tgz")
 ORIGINAL_DIR = "/tmp/coterie-compat"
 KEY_SET = ".well-known/jwks.json"
 OFFLINE_SETTINGS = {
@@ -222,6 +225,32 @@ def test_stored_image_runs_a_job(release, tmp_path):
         assert output_contains(a, "the tiny one", "workflow", "logs", run)
 
 
+@releases(SIXTH_FORMAT)
+def test_output_and_files_of_a_command_and_a_map_are_preserved(release, open_coterie):
+    stored, a, _ = open_coterie(release)
+    output = resume_command(stored, a, (stored / "finished.id").read_text().strip(), "--output", "out/")
+    assert output == "FILE 1\nFILE 2\nFILE 3\n"
+    assert (stored / "batch/out/2.txt").read_text() == "FILE 2\n"
+
+    rows = Client(a.socket).run((stored / "map.id").read_text().strip()).result()
+    assert [row["square"] for row in rows] == [number**2 for number in range(12)]
+    assert Path(rows[11]["file"]).read_text() == "121"
+
+
+@pytest.mark.parametrize("release", SIXTH_FORMAT, ids=format_release_id)
+def test_failed_command_repeats_only_its_failed_item(release, open_coterie):
+    stored, a, _ = open_coterie(release)
+    output = resume_command(stored, a, (stored / "half.id").read_text().strip())
+    assert output.splitlines() == [f"{item} try {2 if item == 7 else 1}" for item in range(1, 21)]
+
+
+@pytest.mark.parametrize("release", SIXTH_FORMAT, ids=format_release_id)
+def test_scheduled_command_continues_its_named_state(release, open_coterie):
+    stored, a, _ = open_coterie(release)
+    query(a, "trigger workflow_dispatch -w tally")
+    assert resume_command(stored, a, "tally") == "night 2\n"
+
+
 @releases(FIRST_FORMAT)  # later releases already have a retention policy
 def test_old_files_are_retained_until_disk_free_is_run(release, open_coterie):
     _, a, _ = open_coterie(release)
@@ -250,6 +279,17 @@ def test_local_run_can_be_resumed(release, tmp_path):
     )
     assert result.returncode == 1
     assert "exit code 3" in result.stdout + result.stderr
+
+
+def resume_command(stored, daemon, *arguments):
+    """Run `exec --resume` in the directory of the stored commands, and return its output."""
+    command = [sys.executable, "-m", "coterie.cli", "--socket", daemon.socket, "exec", "--resume", *arguments]
+    env = make_isolated_env(stored / "home")
+    result = subprocess.run(
+        command, cwd=stored / "batch", env=env, capture_output=True, text=True, timeout=120, check=False
+    )
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 def output_contains(daemon, text, *command):

@@ -10,6 +10,8 @@ from typing import Final
 import pytest
 
 from bench.installations import RELEASE_COMMITS, install_versions
+from coterie.cluster.diagnosis.rule_support import name_release
+from coterie_protocols.sync.messages import VERSION
 from namespaces.chaos_cluster import RECOVERY_S_MAX, ChaosCluster, Node
 from namespaces.lab import Lab, require_lab
 from namespaces.push_chaos import SETTINGS, PushChaosTest
@@ -53,10 +55,9 @@ class ReleasedCluster(ChaosCluster):
 
 
 def _is_upgraded(node: Node) -> bool:
-    return (
-        "warnings"
-        in node.daemon.client.get("/v1/openapi.json")["components"]["schemas"]["EnvironmentView"]["properties"]
-    )
+    """Ask for the protocol's release, because all of these installations share one package version."""
+    [own] = [member for member in node.daemon.client.members()["members"] if member["state"] == "self"]
+    return own.get("version") == name_release(VERSION)
 
 
 class RollingUpgrade(PushChaosTest):

@@ -11,10 +11,10 @@ from coterie.actions.source.tree import pack_for_run
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.ops import RULES_V2, TaskSpec
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import RELEASE_LABEL
+from coterie_protocols.names import COMMAND_LABEL, RELEASE_LABEL, STATE_LABEL
 from coterie_protocols.policy import ALLOW_ALL
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
-from coterie_protocols.sync.messages import VERSION
+from coterie_protocols.sync.messages import COMMAND_VERSION, VERSION
 from daemon.cluster.test_debug_runs import get_op
 from daemon.cluster.test_rerun_authority import poll_in_new_team, rerun
 from daemon.cluster.test_shared_values import ADMIN, PUSH, WORKER, Team
@@ -60,6 +60,19 @@ async def test_older_members_expand_no_placeholder(tmp_path: Path, autojump_cloc
         assert capacity.offers(key(WORKER).peer_id, placeholder.labels)
         op = replace(get_op(admin.harness, await rerun(admin, run)), rules=RULES_V2)
     assert RELEASE_LABEL in reserve_tasks(op, [TaskSpec("deploy", "deploy", (), ())])[0].labels
+
+
+async def test_only_upgraded_members_offer_the_label_of_commands(tmp_path: Path, autojump_clock: MockClock) -> None:
+    task = TaskSpec("job", "job", (), (COMMAND_LABEL, STATE_LABEL))
+    assert task.requested_labels == ()
+    team, _ = await poll_in_new_team(tmp_path, {})
+    async with team.start(ADMIN) as admin:
+        capacity, worker = admin.harness.peer_harness.replica.capacity, key(WORKER).peer_id
+        admin.receive_announcement(WORKER, ALLOW_ALL, COMMAND_VERSION - 1)
+        assert capacity.offers(worker, [STATE_LABEL])
+        assert not capacity.offers(worker, task.labels)
+        admin.receive_announcement(WORKER, ALLOW_ALL, COMMAND_VERSION)
+        assert capacity.offers(worker, task.labels)
 
 
 def test_checkout_without_git_fails(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -71,6 +71,7 @@ def test_no_warning_if_the_quorum_does_not_need_the_laptops() -> None:
 
 def test_protocol_versions_name_releases() -> None:
     assert [name_release(version) for version in (1, 2, 4, 5, 6, 7)] == ["0.1", "0.2", "0.2", "0.3", "0.4", "0.5"]
+    assert [name_release(version) for version in (8, 9)] == ["0.6", "0.7"]
     assert name_release(VERSION + 1) == "newer"
 
 
