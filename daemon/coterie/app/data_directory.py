@@ -6,6 +6,7 @@ has an invitation but has not yet reached a member has only one event, its own j
 
 import fcntl
 import os
+import stat
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
@@ -21,6 +22,7 @@ from coterie.system.disk import (
 )
 from coterie.system.locations import IDENTITY_FILE as IDENTITY_FILE
 from coterie.system.locations import MEMBERSHIP_FILE as MEMBERSHIP_FILE
+from coterie.system.locations import get_user_data_dir
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.genesis_and_join import TOKEN_EVENTS_MAX
 from coterie_protocols.clock.ops import Genesis, Join, Role
@@ -180,9 +182,24 @@ def write_membership(data_dir: Path, membership: MembershipRecord) -> None:
     write_file_durably(data_dir / MEMBERSHIP_FILE, encode(value), mode=0o600)
 
 
+def restrict_data_dir(data_dir: Path) -> None:
+    """Make an existing directory private if every user has access to it. Raise DiskFailed on failure.
+
+    Only the default directory or an empty one is changed, because any other may have files that are meant to be shared.
+    """
+    if not os.path.isdir(data_dir):
+        return
+    with translate_disk_errors(data_dir):
+        status = data_dir.stat()
+        if status.st_uid != os.geteuid() or not status.st_mode & stat.S_IRWXO or status.st_mode & stat.S_ISVTX:
+            return
+        if data_dir.resolve() == get_user_data_dir().resolve() or not os.listdir(data_dir):
+            data_dir.chmod(0o700)
+
+
 def make_data_dir(data_dir: Path) -> None:
     """Create the directory if necessary, and make Git ignore it. Raise UserError if it cannot be created."""
-    make_private_dir(data_dir)
+    make_private_dir(data_dir, with_public_parents=True)  # root may give the directory to another account
     ignore_file = data_dir / ".gitignore"
     # At the top of a work tree, the file would also hide the user's own files.
     if os.path.lexists(ignore_file) or os.path.lexists(data_dir / ".git"):

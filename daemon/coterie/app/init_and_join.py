@@ -19,6 +19,7 @@ from coterie.app.data_directory import (
     build_no_coterie_error,
     instance_lock,
     make_data_dir,
+    restrict_data_dir,
     write_membership,
 )
 from coterie.app.data_directory import read_membership as read_membership
@@ -99,6 +100,7 @@ def require_membership(data_dir: Path) -> None:
 
 
 def _prepare_data_dir(data_dir: Path, start_over: bool) -> SigningKey:
+    restrict_data_dir(data_dir)
     make_data_dir(data_dir)
     path = data_dir / IDENTITY_FILE
     has_membership = any((data_dir / name).exists() for name in (IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE))

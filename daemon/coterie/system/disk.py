@@ -137,15 +137,27 @@ def write_with_reserve(file: int, data: bytes) -> None:
         remaining = remaining[os.write(file, remaining) :]
 
 
-def make_private_dir(path: Path) -> None:
-    """Create a directory with mode 0700. An existing one is not changed. Raise UserError on failure."""
+def make_private_dir(path: Path, *, with_public_parents: bool = False) -> None:
+    """Create a directory and its parents with mode 0700. Existing ones are not changed. Raise UserError on failure."""
     with translate_disk_errors(path):
         try:
+            if not with_public_parents:
+                make_private_parents(path)
             path.mkdir(mode=0o700, parents=True, exist_ok=True)
         except (FileExistsError, NotADirectoryError) as error:
             raise UserError(
                 f"cannot create {path}: {error.filename} is not a directory", "choose another path"
             ) from None
+
+
+def make_private_parents(path: Path) -> None:
+    """Create the missing parents of a path with mode 0700. Raise OSError on failure.
+
+    `mkdir(parents=True)` would leave them readable, and one of them may later become a daemon's data directory.
+    """
+    for parent in reversed(path.parents):
+        if not parent.exists():
+            parent.mkdir(mode=0o700, exist_ok=True)
 
 
 def write_file_durably(path: Path, data: bytes, mode: int = 0o600) -> None:

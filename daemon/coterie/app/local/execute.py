@@ -39,7 +39,7 @@ from coterie.app.local.resume import ReusableOutcomes
 from coterie.app.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.app.local.store.run_file import SavedRun
 from coterie.features import load_entries
-from coterie.system.disk import translate_disk_errors
+from coterie.system.disk import make_private_dir, translate_disk_errors
 from coterie.system.machine import count_cpus
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.names import Cid, RunId, Status
@@ -222,7 +222,7 @@ def _add_checkout(job: PlannedJob) -> PlannedJob:
 def lock_work_dir(parent_dir: Path) -> Generator[Path]:
     """Lock the first unused directory under `parent_dir`, and clear leftovers. Raise DiskFailed on a disk error."""
     with translate_disk_errors(parent_dir):
-        parent_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_private_dir(parent_dir)
         work_dir, lock = next(
             acquired for number in count(1) if (acquired := _try_lock(parent_dir / str(number))) is not None
         )

@@ -22,6 +22,7 @@ from coterie.actions.sandbox.isolation.probe import probe_isolation
 from coterie.actions.sandbox.isolation.remedies import OVERLAY_HINT
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.processes.host_files import copy_file, list_directory, read_file
+from coterie.system.disk import make_private_parents
 from coterie.system.locations import get_default_data_dir
 
 _SYSTEM_DIRS: Final = ("/usr", "/etc", "/opt", "/var")
@@ -135,7 +136,8 @@ def update_skeleton(skeleton_dir: Path, directories: tuple[str, ...] = _SYSTEM_D
     """Create the skeleton, or update it if the host's installed packages or _WATCHED_SETTINGS have changed."""
     if _is_current(skeleton_dir):
         return
-    skeleton_dir.mkdir(parents=True, exist_ok=True)
+    make_private_parents(skeleton_dir)
+    skeleton_dir.mkdir(exist_ok=True)
     with (skeleton_dir / _LOCK).open("a") as lock:
         # An overlapping update would go on truncating files after this one has declared them complete.
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -21,7 +21,7 @@ from pathlib import Path
 from threading import Thread
 from typing import Any
 
-from coterie.system.disk import is_writable_dir, translate_disk_errors
+from coterie.system.disk import is_writable_dir, make_private_parents, translate_disk_errors
 from coterie.system.locations import NO_HOME, get_home_dir, get_user_data_dir
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, UserError
@@ -120,11 +120,8 @@ def create_run_dir() -> Path:
     import secrets  # imported lazily, like tempfile: loading it takes longer than listing all runs
 
     with translate_disk_errors(runs_root):
-        for path in (
-            runs_root.parent,
-            runs_root,
-        ):  # `mode` applies only to the last component, and the parent may later hold the daemon's key
-            path.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_private_parents(runs_root)
+        runs_root.mkdir(exist_ok=True, mode=0o700)
         seconds, milliseconds = divmod(unix_ms(), 1000)  # milliseconds order runs that start in the same second
         timestamp = f"{time.strftime('%Y%m%dT%H%M%S', time.gmtime(seconds))}.{milliseconds:03}"
         directory = runs_root / f"{timestamp}-{secrets.token_hex(3)}"
