@@ -1,7 +1,8 @@
 # Development commands. Dependencies are installed into .venv from the lock files on first use, and again only
 # when they change.
 SHELL := /bin/bash
-.SHELLFLAGS := -euo pipefail -c
+# In a command that SSH starts, bash would read its start-up files, which fail with -u and can change the PATH.
+.SHELLFLAGS := --norc -euo pipefail -c
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
 .NOTPARALLEL:

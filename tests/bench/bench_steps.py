@@ -36,7 +36,7 @@ def time_bare_shell(folder: Path, count: int) -> float:
     script.write_text("true")
     start_time = time.perf_counter()
     for _ in range(count):
-        os.waitpid(os.posix_spawn(shell, [shell, "-e", str(script)], os.environ), 0)
+        os.waitpid(os.posix_spawn(shell, [shell, "-e", str(script)], os.environ), 0)  # noqa: TID251
     return time.perf_counter() - start_time
 
 

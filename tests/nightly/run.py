@@ -34,6 +34,7 @@ CHAOS_OVERHEAD_S: Final = 120.0
 REPOSITORY_CHAOS_OVERHEAD_S: Final = CHAOS_OVERHEAD_S + 90.0
 """The repository scenario also starts Gitea, and waits up to a minute for its statuses."""
 CHAOS_TEST: Final = "tests/namespaces/test_chaos.py"
+INSTALLATION_TEST: Final = "tests/packaging/test_installations.py"
 _MARKER: Final = re.compile(rb"mark[._]nightly")
 PYTEST: Final = (sys.executable, "-m", "pytest", "-q")
 
@@ -68,7 +69,8 @@ class Result:
 def find_long_test_files() -> list[str]:
     """Return the files that use the `nightly` marker. Collecting all tests would take much of a small budget."""
     files = (path for path in sorted((ROOT / "tests").rglob("test_*.py")) if _MARKER.search(path.read_bytes()))
-    return [name for path in files if (name := str(path.relative_to(ROOT))) != CHAOS_TEST]
+    names = (str(path.relative_to(ROOT)) for path in files)
+    return [name for name in names if name not in (CHAOS_TEST, INSTALLATION_TEST)]  # these are parts of their own
 
 
 def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
@@ -83,6 +85,9 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
             return Command((*PYTEST, "-m", "nightly", f"{CHAOS_TEST}::{test}"), env)
 
         return Part(name, share, build, work_s_min=overhead_s + WORK_S_MIN)
+
+    def make_installation_part(name: str, test: str) -> Part:
+        return Part(name, 8, lambda _: Command((*PYTEST, "-m", "nightly", f"{INSTALLATION_TEST}::{test}")))
 
     def make_fuzz_part(name: str, *options: str) -> Part:
         command = (sys.executable, "tests/fuzz/run.py", *options, f"--seed={seed}")
@@ -100,6 +105,8 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
     if os.geteuid() == 0:
         as_user = Command((".ci/as-user", "test-slow"), fresh)
     return [
+        make_installation_part("Python from conda-forge", "test_quick_start_with_python_from_conda_forge"),
+        make_installation_part("installation over SSH", "test_quick_start_over_ssh"),
         Part("slow tier as an ordinary user", 45, lambda _: as_user),
         Part("long tests", 30, lambda _: Command(long_tests, fresh)),
         Part("Debian 13", 60, lambda _: debian, obstacle=debian_obstacle),

@@ -260,3 +260,12 @@ def test_a_copy_of_the_archive_has_no_selinux_labels(tmp_path: Path, monkeypatch
     copy = tmp_path / "copy/bin/coterie"
     assert not any(name in os.listxattr(path) for path in (copy, *copy.parents[:2]))
     assert (copy.stat().st_mode & 0o777, copy.stat().st_mtime_ns) == (0o755, command.stat().st_mtime_ns)
+
+
+def test_the_service_cannot_follow_a_link_through_a_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(program, "_HIDDEN_DIRS", (tmp_path / "home",))
+    (tmp_path / "home").mkdir()
+    for link, target in {"home/python": "../python", "indirect": "home/python", "direct": "python"}.items():
+        (tmp_path / link).symlink_to(target)
+    assert program._is_hidden_from_service(tmp_path / "indirect")
+    assert not program._is_hidden_from_service(tmp_path / "direct")

@@ -17,6 +17,7 @@ from typing import Final
 import coterie
 import coterie_protocols
 from coterie.app.install.unit_files import PACKAGED_UNITS_DIR, find_units_dir
+from coterie.system.links import find_links
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import NotFound, UserError
 
@@ -44,7 +45,7 @@ def find_current_program() -> Path:
 def is_system_wide() -> bool:
     """Return whether the system service can run this installation in place and only root can modify it."""
     packages = (module.__path__[0] for module in (coterie, coterie_protocols))
-    paths = [Path(path).resolve() for path in (sys.prefix, sys.base_prefix, *packages)]
+    paths = [Path(path) for path in (sys.executable, sys.prefix, sys.base_prefix, *packages)]
     return all(path.stat().st_uid == 0 and not _is_hidden_from_service(path) for path in paths)
 
 
@@ -152,14 +153,15 @@ def remove_program(install_dir: Path = INSTALL_DIR, link: Path = LINK_PATH) -> b
 
 
 def _is_hidden_from_service(path: Path) -> bool:
-    return any(path.is_relative_to(directory) for directory in _HIDDEN_DIRS)
+    needed = (path.resolve(), *map(Path, find_links([path])))
+    return any(part.is_relative_to(directory) for part in needed for directory in _HIDDEN_DIRS)
 
 
 def _find_python() -> Path:
     """Return this installation's interpreter if the service can access it, else a system Python of that version."""
     version = f"python{sys.version_info.major}.{sys.version_info.minor}"
     for path in (Path(sys.base_prefix, "bin", version), *(directory / version for directory in _SYSTEM_PATH)):
-        if path.exists() and not _is_hidden_from_service(path.resolve()):
+        if path.exists() and not _is_hidden_from_service(path):
             return path
     raise UserError(
         f"the system service cannot use the Python in {sys.base_prefix} because it is in a home directory",

@@ -1,6 +1,5 @@
 """What the daemon does for a job outside its sandbox takes bounded time and memory."""
 
-import os
 import shutil
 import subprocess
 import sys
@@ -14,6 +13,7 @@ from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.built_in.download_artifact import select_names
 from coterie.actions.runner.output.problem_matchers import _resolve_file
 from coterie.actions.runner.steps.environment_files import prepend_paths
+from coterie.actions.sandbox.processes.process_calls import open_memfd
 from coterie.actions.sandbox.untrusted_files import read_guarded
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.workflow.expressions import ExpressionError, evaluate
@@ -39,7 +39,7 @@ def test_a_leased_file_is_not_waited_for(tmp_path: Path) -> None:
 
 
 def test_links_in_proc_lead_only_to_what_they_name() -> None:
-    with open(os.memfd_create("file"), "wb") as file:
+    with open(open_memfd(), "wb") as file:
         assert read_guarded(Path(f"/proc/self/fd/{file.fileno()}"), Path("/"), 10) is None
 
 

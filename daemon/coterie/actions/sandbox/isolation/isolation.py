@@ -28,6 +28,7 @@ from coterie.actions.sandbox.processes.image_root import ImageLayout
 from coterie.actions.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.actions.sandbox.workspace import Workspace
+from coterie.system.links import find_links
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
@@ -139,6 +140,8 @@ class Confinement:
     image: ImageLayout | None = None
     volumes: tuple[tuple[str, bool], ...] = ()
     """Directories of the machine, each with whether the job's changes reach it. Otherwise, it is read-only."""
+    links: tuple[tuple[str, str], ...] = ()
+    """The location and target of the symbolic links that lead to Coterie's Python. `shown` has only resolved paths."""
     allows_setuid: bool = True
     firewall_program: str | None = None
     reachable: tuple[Destination, ...] = ()
@@ -309,6 +312,7 @@ class Isolation:
             tmp=tmp,
             layers_dir=os.path.realpath(workspace.layers),
             shown=shown,
+            links=tuple((path, target) for path, target in base.links if os.path.islink(path)),
             hidden=self._list_hidden(),
             overlay_dirs=overlay_dirs,
             aliases=aliases,
@@ -386,6 +390,7 @@ def build_confinement(
         shown=tuple(sorted(shown)),
         hidden=tuple(sorted(hidden)),
         overlay_dirs=tuple(sorted(overlay_dirs)),
+        links=tuple(sorted(find_runtime_links().items())),
         network=bool(settings.network),
         subordinate=read_subordinate_ids(),
         is_strict=is_strict,
@@ -449,6 +454,12 @@ def list_runtime_paths() -> tuple[str, ...]:
     if (pip := find_spec("pip")) and pip.origin and not is_below(pip.origin, paths):  # pipx keeps it elsewhere
         return *paths, str(Path(pip.origin).parents[1])
     return paths
+
+
+def find_runtime_links() -> dict[str, str]:
+    """Return the symbolic links without which this installation's interpreter would not start or find its packages."""
+    base_executable = getattr(sys, "_base_executable", sys.executable)  # `venv` creates environments from it
+    return find_links((sys.executable, base_executable, *list_runtime_paths()))
 
 
 def _list_python_paths(prefix: str) -> Iterable[str]:

@@ -228,6 +228,7 @@ def confine(
     is_strict: bool,
     image: ImageLayout | None,
     volumes: tuple[tuple[str, bool], ...],
+    links: tuple[tuple[str, str], ...],
     allows_setuid: bool,
     limits: tuple[float, int, int, int, int],
 ) -> LimitEnforcer:
@@ -273,6 +274,7 @@ def confine(
                 shifted_root=shifted_root,
                 image=image,
                 writable=writable,
+                links=links,
             )
             layers.append(layers_fd)
             pin_proc()

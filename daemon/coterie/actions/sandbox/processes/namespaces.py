@@ -131,12 +131,13 @@ def enter_sandbox(
     shifted_root: ShiftedRoot | None = None,
     image: ImageLayout | None = None,
     writable: tuple[str, ...] = (),
+    links: tuple[tuple[str, str], ...] = (),
 ) -> int:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
     Only `job_dir` is writable, and its subdirectory `tmp` is also mounted on /tmp. `shown` paths are readable even
     inside `hidden` ones, and a hidden directory inside a shown one stays hidden. Paths must be absolute and free of
-    symlinks.
+    symlinks. `links` has the location and target of symlinks that exist even inside hidden directories.
 
     `memory` is the job's memory limit. A `private_network` must have been entered with `enter_network`, and activated.
     `overlay_dirs` are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`.
@@ -171,6 +172,7 @@ def enter_sandbox(
         build_shm_options(memory),
         lambda masked: Masks([path for path in (*masked, *home) if path not in hidden], f"{layers_dir}/masks", account),
         writable,
+        links,
         **features,
     )
     if private_network:
@@ -204,6 +206,7 @@ def _build_mounts(
     shared_memory: str,
     create_masks: Callable[[tuple[str, ...]], Masks],
     writable: tuple[str, ...],
+    links: tuple[tuple[str, str], ...],
     has_gateway: bool,
     has_users: bool,
 ) -> list[str]:
@@ -272,6 +275,11 @@ def _build_mounts(
     _open_spare_disk(spare_disk)
     covers += _mount_aliases(aliases, list(mount_points))
     _populate_dev(shared_memory)
+    # No later mount may cover the links, and the directories that hide the originals must still be writable.
+    for path, target in links:
+        if not os.path.lexists(path):
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            os.symlink(target, path)
     if has_users and os.geteuid() != 0:
         _create_mount_point(ROOT_NAMESPACE_FILE, is_dir=False)
     if has_gateway and os.path.exists(_RESOLV_CONF):
