@@ -18,6 +18,7 @@ from typing import Final
 
 import coterie
 import coterie_protocols
+from coterie.engine.distributed.local_requirements import describe_local_requirements
 from coterie.formats.generated_steps import RUN_MODULE
 
 COMMAND: Final = f"{RUN_MODULE} coterie.engine.distributed.packages"
@@ -26,12 +27,9 @@ ENVIRONMENT_DIR: Final = ".coterie-packages"
 
 
 def compute_key(requirements: Sequence[str]) -> str:
-    """Return the key of the environment's cache. It covers the wheels and lists that the requirements name."""
+    """Return the key of the environment's cache. It covers the local packages and lists that the requirements name."""
     machine = [os.path.realpath(sys.executable), sys.version, platform.machine(), platform.libc_ver()]
-    digest = hashlib.sha256(json.dumps([machine, requirements]).encode())
-    for path in filter(os.path.isfile, " ".join(requirements).split()):
-        with open(path, "rb") as file:
-            digest.update(hashlib.file_digest(file, "sha256").digest())
+    digest = hashlib.sha256(json.dumps([machine, requirements, *describe_local_requirements(requirements)]).encode())
     return f"coterie-packages-{digest.hexdigest()}"
 
 
