@@ -63,8 +63,9 @@ def list_pull_request_activities(old: State, pull_request: Document) -> list[Act
         return [Activity("closed")] if old else []
     if not old:
         return [Activity("reopened")]
+    stacked = [Activity("stacked")] if "stack" in new and "stack" not in old else []
     if old == UNOPENED:
-        return [Activity("opened"), *_compare_lists({}, pull_request)]
+        return [Activity("opened"), *stacked, *_compare_lists({}, pull_request)]
     activities: list[Activity] = []
     if old["head"] != new["head"]:
         activities.append(Activity("synchronize", payload={"before": old["head"], "after": new["head"]}))
@@ -78,7 +79,7 @@ def list_pull_request_activities(old: State, pull_request: Document) -> list[Act
     activities += (
         Activity(on if name in new else off) for name, (on, off) in _FLAGS.items() if old.get(name) != new.get(name)
     )
-    return [*activities, *_compare_lists(old, pull_request)]
+    return [*activities, *stacked, *_compare_lists(old, pull_request)]
 
 
 def compute_fingerprints(activity: Activity, pull_request: Document) -> set[str]:

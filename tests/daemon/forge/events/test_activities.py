@@ -13,6 +13,7 @@ from coterie.forge.events.activities import (
 )
 
 OPEN: dict[str, Any] = {"state": "open", "title": "Fix", "head": {"sha": "a"}, "base": {"ref": "main"}}
+IN_STACK: dict[str, Any] = {"stack": {"base": {"ref": "main"}}}
 
 
 @pytest.mark.parametrize(
@@ -24,6 +25,10 @@ OPEN: dict[str, Any] = {"state": "open", "title": "Fix", "head": {"sha": "a"}, "
         ({"state": "closed"}, {}, ["reopened"]),
         ({"state": "closed"}, {"state": "closed", "title": "Other"}, []),
         ({}, {"title": "Other", "base": {"ref": "next"}}, ["edited"]),
+        ({}, IN_STACK, ["stacked"]),
+        ({}, IN_STACK | {"head": {"sha": "b"}}, ["synchronize", "stacked"]),
+        (IN_STACK, IN_STACK | {"title": "Other"}, ["edited"]),
+        (IN_STACK, {}, []),
         ({"draft": True}, {"draft": False}, ["ready_for_review"]),
         ({}, {"draft": True, "is_locked": True}, ["converted_to_draft", "locked"]),
         ({"labels": [{"name": "a"}]}, {"labels": [{"name": "b c"}]}, ["labeled", "unlabeled"]),

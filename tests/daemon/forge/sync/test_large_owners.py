@@ -57,6 +57,8 @@ async def test_pull_requests_beyond_the_limit_cost_no_request_each(harness, gith
 async def test_a_stacked_pull_request_runs_each_workflow_of_the_stacks_base_once(harness, github, joins_later) -> None:
     """Source: github/gh-stack, faq.md, and the REST schema `pull-request-stack`."""
     filtered = f"{WORKFLOWS_DIR}/trunk.yml"
+    stacked = f"{WORKFLOWS_DIR}/stacked.yml"
+    github.state.push("acme/app", {stacked: f"on: {{pull_request: {{types: [stacked]}}}}\n{JOBS}"})
     repo = github.state.push("acme/app", {filtered: f"on: {{pull_request: {{branches: [trunk]}}}}\n{JOBS}"})
     await harness.service.add(f"{github.url}/acme/app", "", "", None)
     pull = open_pull_request(github, {"b": "1"})
@@ -65,4 +67,4 @@ async def test_a_stacked_pull_request_runs_each_workflow_of_the_stacks_base_once
     pull["stack"] = {"id": 9, "number": 3, "size": 2, "position": 2, "base": {"ref": "trunk", "sha": repo.commit}}
     pull["updated_at"] = "2026-08-01T00:00:00Z"
     await harness.poll()
-    assert sorted(plan.plan.file for plan in harness.list_plans()) == [CI, filtered]
+    assert sorted(plan.plan.file for plan in harness.list_plans()) == [CI, stacked, filtered]
