@@ -31,6 +31,8 @@ DISPATCH_S_MAX: Final = 300.0
 PREDECESSOR_S_MAX: Final = 20.0
 _HOUR_MS: Final = 3_600_000
 _SUBJECT_PREFIX: Final = "job/"
+_RUN_DETAILS_VERSION: Final = "2026-03-10"
+"""The first version of GitHub's API in which a dispatch always returns its run. Versions are ISO dates."""
 
 
 class _Body(BaseModel):
@@ -67,7 +69,8 @@ class JobDispatcher:
         if call.job.member not in self.history.host.node.members.find_older_than(STATE_VERSION):
             await self.exchange.synchronize(call.job, call.grant.job_token)
         run = await self._start(repository.id, request, call.job)
-        if not body.return_run_details:
+        version = call.request.headers.get("x-github-api-version", "")
+        if version < _RUN_DETAILS_VERSION and not body.return_run_details:
             return Response(HTTPStatus.NO_CONTENT)
         url = call.build_url(f"runs/{to_numeric_id(run)}")
         return build_json_response({"workflow_run_id": to_numeric_id(run), "run_url": url, "html_url": url})
