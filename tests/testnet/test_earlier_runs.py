@@ -58,9 +58,11 @@ jobs:
     runs-on: worker
     steps:
       - run: echo handed over >baton
-      - {uses: actions/upload-artifact@v4, with: {name: baton, path: baton}}
+      - {uses: actions/upload-artifact@v4, with: {name: part, path: baton}}
+      - {uses: actions/upload-artifact/merge@v4, with: {name: baton, delete-merged: true}}
       - run: |
-          gh workflow run race.yml -r main -f id=$GITHUB_RUN_ID
+          gh api repos/$GH_REPO/actions/workflows/race.yml/dispatches -H 'X-GitHub-Api-Version: 2026-03-10' \\
+            -f ref=main -f "inputs[id]=$GITHUB_RUN_ID" | grep workflow_run_id
           until gh run list --status completed --json name | grep -q Race; do sleep 1; done
   second:
     if: inputs.id != 'none'
@@ -69,6 +71,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with: {name: baton, path: by-action, run-id: "${{ inputs.id }}", github-token: "${{ github.token }}"}
       - run: gh run download --name baton --dir by-gh && grep -r . by-*
+      - run: test "$(gh api repos/$GH_REPO/actions/artifacts --jq '.artifacts[].name')" = baton
 """
 COUNTER = """
 name: %s

@@ -289,7 +289,7 @@ class Replica:
             removal_notices=self._removal_notices,
             state_transfer=self._state_transfer,
         )
-        self.runs = RunQueries(self.state)
+        self.runs = RunQueries(self.state, self.scheduler)
         self.members = MemberQueries(
             self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials, self._versions
         )

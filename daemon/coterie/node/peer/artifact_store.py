@@ -3,13 +3,20 @@
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
+from typing import Final
+
+import trio
 
 from coterie.node.ports.blobs import Blobs
 from coterie.system.disk import mark_used
+from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.clock.job_files import is_same_cache
 from coterie_protocols.clock.ops import ARTIFACTS_MAX, CACHES_MAX, Artifact, Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
+
+UNDELAYED_CHANGES_MAX: Final = 5 * ARTIFACTS_MAX
+CHANGES_PER_MINUTE_MAX: Final = 60
 
 
 def _get_no_artifacts(run: str) -> tuple[Artifact, ...]:
@@ -50,7 +57,7 @@ class BlobArtifactStore:
         self._fetch = fetch
         self._publish = publish
         self._announce_artifact = announce_artifact
-        self._announced_count = 0
+        self._change_rate = RateLimiter(CHANGES_PER_MINUTE_MAX / 60, UNDELAYED_CHANGES_MAX)
         self._put_file = put_file or blobs.put_file
         self._artifact_sizes: dict[Cid, int] = {}
         self._unavailable: set[Cid] = set()
@@ -89,10 +96,18 @@ class BlobArtifactStore:
         self.added_artifacts = (*others, artifact)
 
     async def publish_artifact(self, artifact: Artifact) -> None:
-        """A job can overwrite an artifact without limit, but must not write an event each time."""
-        if self._announce_artifact is not None and self._announced_count < ARTIFACTS_MAX:
-            self._announced_count += 1
-            await self._announce_artifact(artifact)
+        """Announce the current version of an artifact, or its deletion.
+
+        Every member stores each announcement, so a job that overwrites in a loop is slowed down. Skipping one instead
+        would leave other runs with an outdated version.
+        """
+        if self._announce_artifact is None:
+            return
+        while not self._change_rate.allow(self._run, trio.current_time()):  # noqa: ASYNC110 - only time adds tokens
+            await trio.sleep(60 / CHANGES_PER_MINUTE_MAX)
+        for added in self.added_artifacts:
+            if added.name == artifact.name:
+                await self._announce_artifact(added)
 
     def delete_artifact(self, name: str) -> None:
         """Delete an artifact from the run, if it exists."""

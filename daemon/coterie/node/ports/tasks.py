@@ -34,7 +34,7 @@ class ArtifactStore(Protocol):
         ...
 
     async def publish_artifact(self, artifact: Artifact) -> None:
-        """Let other runs see an added artifact while the attempt is running. May raise UserError."""
+        """Let other runs see that the running attempt has added or deleted an artifact. May raise UserError."""
         ...
 
     def delete_artifact(self, name: str) -> None:

@@ -179,6 +179,21 @@ class BlobFetcher:
                 f"the blob transfer stalled for {STALL_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
             )
 
+    async def has_expired(self, cid: Cid, sources: Iterable[PeerId]) -> bool:
+        """Return whether a blob was evicted here and no other member has it. The caller must limit the time.
+
+        A source that is disconnected may still have it, unless it has been removed from the coterie.
+        """
+        if self._blobs.get_removal(cid) is None:
+            return False
+        members = set(self._members())
+        if self._find_disconnected(members.intersection(sources)):
+            return False
+        for peer in sorted(members & self._network.connected()):
+            if await wait_until_stored(self._network, peer, AwaitRequest(cid)):
+                return False
+        return True
+
     async def _wait_for_reconnect(self, sources: Sequence[PeerId], started_at: float, return_s: float) -> bool:
         """Wait for a disconnected peer to reconnect. Return False on timeout or if there is no peer to wait for."""
         disconnected = self._find_disconnected(self._members()) if return_s else set[PeerId]()

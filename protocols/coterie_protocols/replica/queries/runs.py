@@ -26,10 +26,11 @@ from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.finality.proposals import iterate_newer_grants
 from coterie_protocols.scheduling.named_state.access import Access, derive_access
 from coterie_protocols.scheduling.runs import reruns
-from coterie_protocols.scheduling.runs.run import Run, RunStatus
+from coterie_protocols.scheduling.runs.run import Run, RunStatus, Upload
 from coterie_protocols.scheduling.runs.run_access import may_read_run
 from coterie_protocols.scheduling.runs.run_numbers import compute_next_number, find_runs, list_attempts
 from coterie_protocols.scheduling.runs.run_summary import Conclusion
+from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.tasks.attempts import describe_attempt
 from coterie_protocols.scheduling.tasks.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
@@ -41,6 +42,7 @@ class RunQueries:
     """Finds runs, and evaluates them against the current roles of the members."""
 
     _state: State
+    _scheduler: Scheduler
 
     @property
     def all(self) -> tuple[Run, ...]:
@@ -183,9 +185,32 @@ class RunQueries:
 
     def get_published_artifacts(self, run: Run) -> tuple[Artifact, ...]:
         """Like `get_artifacts`, with the uploads of running jobs. They are for people and for other runs."""
-        if self.has_ended(run):
-            return self.get_artifacts(run)
-        return run.get_artifacts_so_far(self._state.authority)
+        return tuple(upload.artifact for upload in self.list_uploads(run))
+
+    def list_uploads(self, run: Run) -> list[Upload]:
+        """Return the uploads of `get_published_artifacts`. An artifact that a rerun has kept is not a new upload."""
+        uploads = run.find_uploads(self._state.authority, self._is_lost)
+        kept = {name for name, upload in uploads.items() if not upload.is_published}
+        while kept and run.origin is not None and run.origin.rerun is not None:
+            previous = self.get(run.origin.rerun.run)
+            if previous is None:
+                break
+            earlier = previous.find_uploads(self._state.authority, self._is_lost)
+            same = {name for name in kept & earlier.keys() if earlier[name].artifact == uploads[name].artifact}
+            uploads |= {name: earlier[name] for name in same}
+            kept = {name for name in same if not earlier[name].is_published}
+            run = previous
+        return list(uploads.values())
+
+    def _is_lost(self, claim: ClaimRecord) -> bool:
+        """Return whether the holder of a claim is gone. The clock shows that only if another member can take over.
+
+        An expired lease is not enough, because all leases expire while this peer is suspended.
+        """
+        scheduler = self._scheduler
+        if claim.author == scheduler.me or scheduler.leases.has_claim(claim.cid):
+            return False
+        return not scheduler.presence.is_alive(claim.author)
 
     def get_task(self, run: Run, task: str) -> TaskView:
         """Return a task, taking its needs and any cancellation into account."""

@@ -1,7 +1,7 @@
 """Derives the status, results and artifacts of a run from the views of its tasks."""
 
-from collections.abc import Mapping
-from dataclasses import replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 from functools import lru_cache
 
 from coterie_protocols.clock.ops import Artifact, Cancel, Status, TaskSpec
@@ -13,7 +13,24 @@ from coterie_protocols.scheduling.runs.run_summary import RunOutcome
 from coterie_protocols.scheduling.runs.run_summary import RunStatus as RunStatus
 from coterie_protocols.scheduling.runs.run_tasks import RunTasks, blocks_dependents, get_effective_status
 from coterie_protocols.scheduling.tasks.long_outputs import locate_long_outputs
-from coterie_protocols.scheduling.tasks.task import list_saves_of_claim
+from coterie_protocols.scheduling.tasks.task import ClaimRecord, DoneRecord, list_saves_of_claim
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """An artifact or its deletion, with the Lamport time of the event that first recorded it.
+
+    It `is_published` if that event is a `saved` op, and not a result or a submission.
+    """
+
+    artifact: Artifact
+    lamport: int
+    is_published: bool = False
+
+    @property
+    def order(self) -> tuple[int, int]:
+        """An upload follows those that its machine knew, even if that machine's system time is behind."""
+        return self.lamport, self.artifact.created_ms
 
 
 class Run(RunTasks):
@@ -178,25 +195,54 @@ class Run(RunTasks):
 
     def get_artifacts(self, authority: Authority) -> tuple[Artifact, ...]:
         """Return the newest artifact of each name from the submission and all accepted results."""
-        task_states = [self.get_task_state(task, authority) for task in self._uploads.tasks if task in self.specs]
-        dones = [task_state.done for task_state in task_states if task_state.done is not None]
-        dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
-        latest: dict[str, tuple[Artifact, int]] = {}
-        if self.submission is not None:
-            latest = {item.name: (item, self.submission.header.time_ms) for item in self.submission.op.artifacts}
-        latest |= {artifact.name: (artifact, done.op.ended_ms) for done in dones for artifact in done.op.artifacts}
-        return tuple(replace(artifact, created_ms=ended_ms) for artifact, ended_ms in latest.values())
+        return tuple(upload.artifact for upload in self._find_accepted_uploads(authority).values())
 
-    def get_artifacts_so_far(self, authority: Authority) -> tuple[Artifact, ...]:
-        """Like `get_artifacts`, with those that the attempts in progress have published."""
-        latest = {artifact.name: artifact for artifact in self.get_artifacts(authority)}
+    def find_uploads(self, authority: Authority, is_lost: Callable[[ClaimRecord], bool]) -> dict[str, Upload]:
+        """Return the upload of each name, including those of attempts in progress, unless their claim `is_lost`."""
+        latest = self._find_accepted_uploads(authority)
+        if self.has_ended(authority):
+            return latest
         for task in self.specs:
             task_state = self.get_task_state(task, authority)
-            if task_state.phase != "claimed" or task_state.claim is None:
+            if task_state.phase != "claimed" or task_state.claim is None or is_lost(task_state.claim):
                 continue
-            for header, op in list_saves_of_claim(self._records[task], task_state.claim, authority):
-                latest |= {artifact.name: replace(artifact, created_ms=header.time_ms) for artifact in op.artifacts}
-        return tuple(latest.values())
+            for name, upload in self._find_published_uploads(task_state.claim, authority).items():
+                if name not in latest or latest[name].order < upload.order:
+                    latest[name] = upload
+        return latest
+
+    def _find_accepted_uploads(self, authority: Authority) -> dict[str, Upload]:
+        task_states = [self.get_task_state(task, authority) for task in self._uploads.tasks if task in self.specs]
+        dones = [task_state.done for task_state in task_states if task_state.done is not None]
+        latest: dict[str, Upload] = {}
+        if self.submission is not None:
+            header = self.submission.header
+            for artifact in self.submission.op.artifacts:
+                latest[artifact.name] = Upload(replace(artifact, created_ms=header.time_ms), header.lamport)
+        for done in sorted(dones, key=lambda done: (done.header.lamport, done.header.cid)):
+            latest |= self._find_result_uploads(done, authority)
+        return latest
+
+    def _find_result_uploads(self, done: DoneRecord, authority: Authority) -> dict[str, Upload]:
+        """An artifact dates from its upload, because its job may end long after another has uploaded a newer one."""
+        claim = self.get_task_state(done.op.task, authority).claim
+        published = self._find_published_uploads(claim, authority) if claim else {}
+        is_reused = done.op.reuse is not None and done.op.reuse.state == "reused"  # it has the original's times
+        ended_ms = done.header.time_ms if is_reused else done.op.ended_ms
+        uploads: dict[str, Upload] = {}
+        for artifact in done.op.artifacts:
+            upload = published.get(artifact.name)
+            if upload is None or upload.artifact != artifact:
+                upload = Upload(replace(artifact, created_ms=ended_ms), done.header.lamport)
+            uploads[artifact.name] = upload
+        return uploads
+
+    def _find_published_uploads(self, claim: ClaimRecord, authority: Authority) -> dict[str, Upload]:
+        return {
+            artifact.name: Upload(replace(artifact, created_ms=header.time_ms), header.lamport, is_published=True)
+            for header, op in list_saves_of_claim(self._records[claim.op.task], claim, authority)
+            for artifact in op.artifacts
+        }
 
 
 @lru_cache(maxsize=1024)

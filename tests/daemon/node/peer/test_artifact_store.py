@@ -1,11 +1,14 @@
 """Tests the daemon's artifact store for one attempt."""
 
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
+import trio
+from trio.testing import MockClock
 
 from contracts.artifact_store_contract import MISSING_CID, ArtifactStoreContract, OpenArtifactStore
-from coterie.node.peer.artifact_store import BlobArtifactStore
+from coterie.node.peer.artifact_store import CHANGES_PER_MINUTE_MAX, UNDELAYED_CHANGES_MAX, BlobArtifactStore
 from coterie.node.store.blobs import FileBlobs
 from coterie_protocols.clock.ops import ARTIFACTS_MAX, CACHES_MAX, Artifact, Cache
 from coterie_protocols.encoding import Cid
@@ -54,3 +57,14 @@ def test_artifacts_and_caches_are_limited_to_what_an_event_can_hold(tmp_path: Pa
         store.add_cache(Cache(str(number), "v", "", MISSING_CID, 1))
     with pytest.raises(UserError, match=f"at most {CACHES_MAX} caches"):
         store.add_cache(Cache("one more", "v", "", MISSING_CID, 1))
+
+
+async def test_every_overwrite_is_published_at_a_limited_rate(autojump_clock: MockClock, tmp_path: Path) -> None:
+    announce = AsyncMock()
+    store = BlobArtifactStore(FileBlobs(tmp_path / "blobs", 10**6), "1", announce_artifact=announce)
+    for number in range(UNDELAYED_CHANGES_MAX + CHANGES_PER_MINUTE_MAX):
+        artifact = Artifact("tally", MISSING_CID, number + 1)
+        store.add_artifact(artifact)
+        await store.publish_artifact(artifact)
+        announce.assert_awaited_with(artifact)
+    assert trio.current_time() == pytest.approx(60)

@@ -13,6 +13,7 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock, wait_all_tasks_blocked
 
+from coterie.node.ports.blobs import BlobRemoval
 from coterie.node.ports.network import Unreachable
 from coterie.node.transfer.blob_fetcher import (
     CONCURRENT_FETCHES_MAX,
@@ -393,3 +394,18 @@ async def test_local_user_is_not_subject_to_a_quota(harness: Harness) -> None:
     harness.stores.held = {FIRST: {compute_cid(large): large}}
     await harness.copies.require((compute_cid(large),), (FIRST,))
     assert harness.quotas.get_all_usage() == {}
+
+
+async def test_an_evicted_blob_has_expired_only_if_no_other_member_may_have_it(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    holders: set[PeerId] = set()
+    is_stored = AsyncMock(side_effect=lambda _network, peer, _request: peer in holders)
+    monkeypatch.setattr("coterie.node.transfer.blob_fetcher.wait_until_stored", is_stored)
+    assert not await harness.copies.has_expired(CID, (FIRST,))
+    monkeypatch.setattr(MemoryFiles, "get_removal", lambda *_: BlobRemoval(1, "after 30 days"))
+    assert await harness.copies.has_expired(CID, (ME, FIRST, key(9).peer_id))
+    harness.network.connected_peers.remove(FIRST)
+    assert not await harness.copies.has_expired(CID, (FIRST,))
+    holders.add(THIRD)
+    assert not await harness.copies.has_expired(CID, (SECOND,))

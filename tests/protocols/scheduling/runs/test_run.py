@@ -350,7 +350,7 @@ def test_only_the_attempt_in_progress_publishes_artifacts() -> None:
 
     def list_names() -> list[str]:
         case.catch_up()
-        return [artifact.name for artifact in case.run.get_artifacts_so_far(case.observer.state.authority)]
+        return list(case.run.find_uploads(case.observer.state.authority, is_lost=lambda _: False))
 
     publish(2, "own")
     publish(3, "forged")

@@ -208,6 +208,7 @@ async def _merge(call: ActionCall) -> None:
     if delete:
         for artifact in artifacts:
             call.store.delete_artifact(artifact.name)
+            await call.store.publish_artifact(artifact)
 
 
 MERGE_ARTIFACTS: Final = BuiltInAction(

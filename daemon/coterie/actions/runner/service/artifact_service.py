@@ -115,11 +115,15 @@ class ArtifactService:
         }
 
     async def delete_artifact(self, request: dict[str, Any]) -> dict[str, Any]:
-        """Remove an artifact from the run. Raise ToolkitHttpError if it does not exist."""
+        """Remove an artifact from the run. Raise ToolkitHttpError on failure."""
         artifact = self._find(str(request.get("name", "")))
         if artifact is None:
             raise ToolkitHttpError(404, "not_found", "no such artifact in this run")
-        self._store.delete_artifact(artifact.name)
+        try:
+            self._store.delete_artifact(artifact.name)
+            await self._store.publish_artifact(artifact)
+        except UserError as error:
+            raise ToolkitHttpError(400, "failed_precondition", str(error)) from None
         return {"ok": True, "artifact_id": str(compute_artifact_id(artifact))}
 
     def _find(self, name: str) -> Artifact | None:

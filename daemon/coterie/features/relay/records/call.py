@@ -51,10 +51,14 @@ class RecordCall:
         """How many items are worth finding: one more than this page ends with, and enough for a useful total."""
         return max(self._page * self._page_size, PAGE_SIZE_MAX) + 1
 
-    def paginate(self, key: str, items: Sequence[Document]) -> Response:
+    @property
+    def page_slice(self) -> slice:
         end = self._page * self._page_size
-        response = build_json_response({"total_count": len(items), key: items[end - self._page_size : end]})
-        if len(items) <= end:
+        return slice(end - self._page_size, end)
+
+    def paginate(self, key: str, items: Sequence[Document]) -> Response:
+        response = build_json_response({"total_count": len(items), key: items[self.page_slice]})
+        if len(items) <= self.page_slice.stop:
             return response
         query = urlencode({**self.query, "page": self._page + 1})
         return replace(response, headers={**response.headers, "link": f'<{self.url}?{query}>; rel="next"'})

@@ -1,6 +1,6 @@
 """Selects the workflows and runs that the jobs of a repository can see."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, cast
 
@@ -74,14 +74,26 @@ class History:
     async def find_workflow(self, repository: Repository, name: str) -> Workflow | None:
         return next((item for item in await self.list_workflows(repository) if item.is_called(name)), None)
 
-    def iter_runs(self, repository: Repository, *, path: str = "", number: int | None = None) -> Iterator[Run]:
-        """Yield the latest fetched attempt of each run unless it is tainted, newest run first."""
+    def iter_runs(
+        self,
+        repository: Repository,
+        *,
+        path: str = "",
+        number: int | None = None,
+        is_wanted: Callable[[Run], bool] = lambda _: True,
+    ) -> Iterator[Run]:
+        """Yield the latest fetched attempt of each run unless it is tainted, newest run first.
+
+        A run is skipped, without loading its records, unless one of its attempts `is_wanted`.
+        """
         node = self.host.node
         series: dict[RunId, list[Run]] = {}
         for run, origin in self._list_claimed(repository):
             if path in ("", origin.file[1]) and (number is None or number == compute_run_id(run)):
                 series.setdefault(get_first_run(run), []).append(run)
         for attempts in reversed(series.values()):
+            if not any(map(is_wanted, attempts)):
+                continue
             latest = max(filter(node.coterie.repositories.is_fetched, attempts), key=get_run_attempt, default=None)
             if latest is not None and not node.runs.is_tainted(latest):
                 yield latest

@@ -6,7 +6,6 @@ from http import HTTPStatus
 from typing import Final
 
 from coterie.actions.runner.service.http import Response
-from coterie.cluster.runs.missing_blobs import FileGone
 from coterie.features.host import FeatureHost
 from coterie.features.relay.grant import RelayError, build_permission_error
 from coterie.features.relay.records.caches import CacheRecords
@@ -66,8 +65,6 @@ class RecordRoutes:
 
 
 def _choose_status(error: UserError) -> HTTPStatus:
-    if isinstance(error, FileGone):
-        return HTTPStatus.GONE
     if isinstance(error, (ApiError, *TRANSIENT_ERRORS)):
         return HTTPStatus.SERVICE_UNAVAILABLE
     return HTTPStatus.UNPROCESSABLE_ENTITY

@@ -1,15 +1,16 @@
 """The routes for workflows, runs and artifacts. A handler returns None for what only the forge can have."""
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from http import HTTPStatus
-from typing import Final
+from typing import Any, Final
 from urllib.parse import urlencode
 
 import trio
 
 from coterie.actions.runner.service.http import Response, build_json_response
+from coterie.cluster.runs.missing_blobs import FileGone
 from coterie.cluster.triggers.workflow_runs import compute_workflow_id
 from coterie.features.relay.api.api_relay import ApiRelay
 from coterie.features.relay.grant import TICKET_PARAMETER, RelayError
@@ -20,10 +21,43 @@ from coterie.features.relay.upstream import read_json
 from coterie.formats.artifact_file import compute_artifact_id
 from coterie.system.wall_clock import format_forge_time, unix_ms
 from coterie_protocols.clock.ops import Artifact
-from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.scheduling.runs.run import Run, Upload
 from coterie_protocols.workflow.authority.token_permissions import has_permission
 
 FORGE_PAGES_MAX: Final = 10
+EXPIRY_CHECK_S_MAX: Final = 5.0
+"""How long a list waits for other members to say which of its artifacts they still have."""
+_EXPIRED: Final = "Artifact has expired"
+"""GitHub's message. dawidd6/action-download-artifact requires it at the start of the error."""
+
+
+@dataclass(frozen=True, slots=True)
+class _ListedArtifact:
+    run: Run
+    upload: Upload
+    document: dict[str, Any]
+
+
+@dataclass(slots=True)
+class _NewestArtifacts:
+    """The newest `count` artifacts that a search has found so far, newest first."""
+
+    runs: RunQueries
+    count: int
+    items: list[_ListedArtifact] = field(default_factory=list[_ListedArtifact])
+
+    def add(self, items: Iterable[_ListedArtifact]) -> None:
+        self.items += items
+        self.items.sort(key=lambda item: item.upload.order, reverse=True)
+        del self.items[self.count :]
+
+    def may_include(self, run: Run) -> bool:
+        """A run that started long ago can have the newest upload, so only the time of its end rules it out."""
+        if len(self.items) < self.count:
+            return True
+        ended_ms = self.runs.get_ended_ms(run)
+        return ended_ms is None or ended_ms >= self.items[-1].upload.artifact.created_ms
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,21 +95,25 @@ class RunRecords:
             raise RelayError("the job's token cannot list the jobs of a run in the coterie; use its `conclusion`")
 
     async def list_artifacts(self, call: RecordCall) -> Response:
-        return await self._list_artifacts(call, self.history.iter_runs(call.grant.repository))
+        return await self._list_artifacts(call, None)
 
     async def list_run_artifacts(self, call: RecordCall, number: str) -> Response | None:
-        runs = list(self.history.iter_runs(call.grant.repository, number=int(number)))
-        return await self._list_artifacts(call, runs) if runs else None
+        if not any(self.history.iter_runs(call.grant.repository, number=int(number))):
+            return None
+        return await self._list_artifacts(call, int(number))
 
     async def download_artifact(self, call: RecordCall, number: str) -> Response | None:
         """Redirect as GitHub does. Its toolkit requires that, and follows the redirect without the token."""
         for run in self.history.iter_runs(call.grant.repository):
             await trio.lowlevel.checkpoint()
-            for artifact in self._get_artifacts(run):
-                if compute_artifact_id(artifact) != int(number):
+            for upload in self._list_uploads(run):
+                if compute_artifact_id(upload.artifact) != int(number):
                     continue
-                download = self.history.host.daemon.open_artifact(run.id, artifact.name)
-                chunks = await call.upstream.resources.enter_async_context(download)
+                download = self.history.host.daemon.open_artifact(run.id, upload.artifact.name)
+                try:
+                    chunks = await call.upstream.resources.enter_async_context(download)
+                except FileGone as error:
+                    return build_json_response({"message": f"{_EXPIRED}: {error.describe()}"}, HTTPStatus.GONE)
                 if TICKET_PARAMETER in call.query:
                     return Response(HTTPStatus.OK, {"content-type": "application/zip"}, chunks)
                 ticket = call.grant.issue_ticket(call.request.path.rstrip("/"))
@@ -103,23 +141,32 @@ class RunRecords:
         url = call.build_url(f"runs/{document['id']}")
         return {**document, "url": url, "artifacts_url": f"{url}/artifacts", "jobs_url": f"{url}/jobs"}
 
-    async def _list_artifacts(self, call: RecordCall, runs: Iterable[Run]) -> Response:
-        selected: list[Document] = []
-        for run in runs:
+    async def _list_artifacts(self, call: RecordCall, number: int | None) -> Response:
+        newest = _NewestArtifacts(self.history.host.node.runs, call.needed_count)
+        name = call.query.get("name", "")
+        for run in self.history.iter_runs(call.grant.repository, number=number, is_wanted=newest.may_include):
             await trio.lowlevel.checkpoint()
-            artifacts = [item for item in self._get_artifacts(run) if call.query.get("name", "") in ("", item.name)]
-            if artifacts and (document := await self._describe_run(call, run)):
-                selected += (_describe_artifact(call, artifact, document) for artifact in artifacts)
-            if len(selected) >= call.needed_count:
-                break
-        return call.paginate("artifacts", sorted(selected, key=_read_creation_time, reverse=True))
+            uploads = [upload for upload in self._list_uploads(run) if name in ("", upload.artifact.name)]
+            if uploads and (document := await self._describe_run(call, run)):
+                newest.add(
+                    _ListedArtifact(run, item, _describe_artifact(call, item.artifact, document)) for item in uploads
+                )
+        await self._mark_expired(newest.items[call.page_slice])
+        return call.paginate("artifacts", [item.document for item in newest.items])
 
-    def _get_artifacts(self, run: Run) -> list[Artifact]:
-        artifacts = self.history.host.node.runs.get_published_artifacts(run)
-        return [artifact for artifact in artifacts if artifact.size_bytes]
+    async def _mark_expired(self, items: Iterable[_ListedArtifact]) -> None:
+        """In doubt, an artifact has not expired. Clients skip one that has, and would continue from older data."""
+        blob_fetcher = self.history.host.blob_fetcher
+        with trio.move_on_after(EXPIRY_CHECK_S_MAX):
+            for item in items:
+                workers = (claim.author for task in item.run.specs for claim in item.run.get_claims(task))
+                item.document["expired"] = await blob_fetcher.has_expired(item.upload.artifact.blob, workers)
+
+    def _list_uploads(self, run: Run) -> list[Upload]:
+        return [upload for upload in self.history.host.node.runs.list_uploads(run) if upload.artifact.size_bytes]
 
 
-def _describe_artifact(call: RecordCall, artifact: Artifact, run: Document) -> Document:
+def _describe_artifact(call: RecordCall, artifact: Artifact, run: Document) -> dict[str, Any]:
     number = compute_artifact_id(artifact)
     return {
         "id": number,
