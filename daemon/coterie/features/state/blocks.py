@@ -5,7 +5,7 @@ change, an insertion or a deletion replaces only the branches above it.
 """
 
 import hashlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from typing import Final, NamedTuple
 
 from coterie_protocols.errors import BadMessage
@@ -71,13 +71,18 @@ class TreeBuilder:
         return links[0] if links else self._put(Block())
 
 
-def iter_items_untrusted(get: Callable[[bytes], Block], root: bytes, depth: int = 0) -> Iterator[Block]:
-    """Yield the items of a tree in order. Every branch leads to one, so a limit on the items also limits the work."""
+def iter_items_untrusted(
+    get: Callable[[bytes], Block], root: bytes, depth: int = 0, *, whole: Container[Block] = ()
+) -> Iterator[Block]:
+    """Yield the items of a tree in order. Every branch leads to one, so a limit on the items also limits the work.
+
+    The branches in `whole` are yielded in place of their items.
+    """
     block = get(root)
-    if block.data:
+    if block.data or block in whole:
         yield block
         return
     if depth > DEPTH_MAX or (depth and not block.links):
         raise BadMessage("a tree is too deep, or has an empty branch")
     for link in block.links:
-        yield from iter_items_untrusted(get, link, depth + 1)
+        yield from iter_items_untrusted(get, link, depth + 1, whole=whole)

@@ -3,7 +3,6 @@
 The daemon can reach more than the job, so it opens each name relative to its parent, and never follows a link.
 """
 
-import hashlib
 import os
 import stat
 import struct
@@ -17,11 +16,15 @@ from typing import Final, NamedTuple
 from coterie.actions.sandbox.untrusted_files import create_temporary_tree, open_directory
 from coterie.features.state.blocks import DATA_BYTES_MAX, Block, TreeBuilder, compute_digest, iter_items_untrusted
 from coterie.features.state.database import StateDatabase
+from coterie.features.state.holes import HOLE_SIZES, iter_extents, may_have_holes, store_hole
+from coterie.features.state.stamps import compute_stamp, stamps_mapped_writes
 from coterie.formats.humanize import format_binary_size, format_count
 from coterie.system.disk import write_with_reserve
 from coterie_protocols.errors import BadMessage, UserError
 
 STATE_BYTES_MAX: Final = 10 * 1024**3
+HOLE_BYTES_MAX: Final = 128 * 1024**4
+"""Holes do not count toward STATE_BYTES_MAX. This is as much as a process can map."""
 ENTRIES_MAX: Final = 1_000_000
 LEVELS_MAX: Final = 60
 """With names of 255 bytes, the longest path still fits in a block."""
@@ -31,6 +34,7 @@ COARSE_TICK_NS: Final = 2_000_000_000
 _SECOND_NS: Final = 1_000_000_000
 _HEADER: Final = struct.Struct(">HQ")
 """The mode and the modification time with which an entry starts. Its path follows."""
+_TOP_MODE_TAG: Final = b"top-mode/1\0"
 _SAVED_TYPES: Final = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 _OPEN_FLAGS: Final = os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _SMALLER_HINT: Final = "keep only what the job needs to continue in that directory"
@@ -38,7 +42,7 @@ _SMALLER_HINT: Final = "keep only what the job needs to continue in that directo
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """A stored tree. `root` is its digest in hexadecimal."""
+    """A stored tree. `root` is its digest in hexadecimal. `size` excludes the holes of sparse files."""
 
     root: str
     files: int
@@ -62,10 +66,18 @@ class _Entry(NamedTuple):
 class _Totals:
     entries: int = 0
     size: int = 0
+    hole_size: int = 0
 
-    def add(self, *, entries: int = 0, size: int = 0) -> None:
+    def add_file(self, entry: _Entry, extents: list[range]) -> None:
+        size = sum(map(len, extents))
+        self.add(size=size, hole_size=entry.status.st_size - size)
+
+    def add(self, *, entries: int = 0, size: int = 0, hole_size: int = 0) -> None:
         self.entries += entries
         self.size += size
+        self.hole_size += hole_size
+        if self.hole_size > HOLE_BYTES_MAX:
+            raise UserError(f"the state's sparse files exceed {format_binary_size(HOLE_BYTES_MAX)}", _SMALLER_HINT)
         if self.size > STATE_BYTES_MAX:
             raise UserError(f"the state is larger than {format_binary_size(STATE_BYTES_MAX)}", _SMALLER_HINT)
         if self.entries > ENTRIES_MAX:
@@ -84,6 +96,8 @@ class StateDirectory:
     names: tuple[str, ...]
     checkpoint: Callable[[], None] = lambda: None
     is_shared: bool = False
+    may_be_mapped: bool = True
+    """False if no process writes to its files through memory, so that their stamps show every change."""
 
     def create(self) -> None:
         """Raise OSError if a part of the path is a link or a file."""
@@ -91,8 +105,19 @@ class StateDirectory:
             if self.is_shared and os.fstat(directory).st_uid == os.geteuid():
                 os.fchmod(directory, 0o777)
 
+    def check_limits(self) -> None:
+        """Raise UserError if the directory is too large for a snapshot, without reading its files."""
+        totals = _Totals()
+        with open_directory(self.top, self.names) as directory:
+            for entry in _walk(directory, ()):
+                self.checkpoint()
+                totals.add(entries=1)
+                if stat.S_ISREG(entry.status.st_mode):
+                    totals.add_file(entry, _list_extents(entry))
+
     def take_snapshot(self, is_mapped: Callable[[int], bool], database: StateDatabase) -> Snapshot:
         """Store what has changed, given which inodes are mapped into memory. Raise UserError or OSError."""
+        may_hide_writes = self._select_unreliable_stamps(is_mapped)
         tree = TreeBuilder(database.put)
         totals = _Totals()
         files = 0
@@ -101,18 +126,30 @@ class StateDirectory:
                 self.checkpoint()
                 totals.add(entries=1)
                 if stat.S_ISREG(entry.status.st_mode):
-                    totals.add(size=entry.status.st_size)
+                    extents = _list_extents(entry)
+                    totals.add_file(entry, extents)
                     files += 1
-                    tree.add(self._store_file(entry, database, is_mapped=is_mapped(entry.status.st_ino)))
+                    digest = self._store_file(entry, extents, database, is_mapped=may_hide_writes(entry.status.st_ino))
                 elif stat.S_ISLNK(entry.status.st_mode):
                     target = os.fsencode(os.readlink(entry.names[-1], dir_fd=entry.parent))
-                    tree.add(database.put(_build_item(entry, database.put(Block(target)))))
+                    digest = database.put(_build_item(entry, database.put(Block(target))))
                 else:
-                    tree.add(database.put(_build_item(entry)))
+                    digest = database.put(_build_item(entry))
+                if totals.entries == 1:
+                    digest = _attach_top_mode(digest, os.fstat(directory).st_mode, database)
+                tree.add(digest)
         return Snapshot(tree.finish().hex(), files, totals.size)
 
-    def _store_file(self, entry: _Entry, database: StateDatabase, *, is_mapped: bool) -> bytes:
-        stamp = _compute_stamp(entry.path, entry.status)
+    def _select_unreliable_stamps(self, is_mapped: Callable[[int], bool]) -> Callable[[int], bool]:
+        """Return a test for the inodes whose content can change without a new stamp."""
+        if not self.may_be_mapped:
+            return lambda _: False
+        if not stamps_mapped_writes(self.top.parent):
+            return lambda _: True  # a map that no longer exists may have changed any file
+        return is_mapped
+
+    def _store_file(self, entry: _Entry, extents: list[range], database: StateDatabase, *, is_mapped: bool) -> bytes:
+        stamp = compute_stamp(entry.path, entry.status)
         if known := database.find_stamped(stamp):
             if not is_mapped:
                 return known
@@ -121,9 +158,14 @@ class StateDirectory:
         content = TreeBuilder(database.put)
         with _open_at(entry.parent, entry.names[-1], os.O_RDONLY) as file:
             _require_unchanged(entry, file)
-            for offset in range(0, entry.status.st_size, DATA_BYTES_MAX):
-                self.checkpoint()
-                content.add(database.put(Block(os.pread(file, DATA_BYTES_MAX, offset))))
+            end = 0
+            for extent in extents:
+                for link in store_hole(database.put, extent.start - end):
+                    content.add(link)
+                for offset in extent[::DATA_BYTES_MAX]:
+                    self.checkpoint()
+                    content.add(database.put(Block(os.pread(file, DATA_BYTES_MAX, offset))))
+                end = extent.stop
             _require_unchanged(entry, file)
         digest = database.put(_build_item(entry, content.finish()))
         if is_settled and not is_mapped:
@@ -135,36 +177,71 @@ class StateDirectory:
         with create_temporary_tree(self.top.parent, "state-") as scratch:
             restored = scratch / "new"
             restored.mkdir()
+            with open_directory(self.top, self.names) as previous:
+                restored.chmod(stat.S_IMODE(os.fstat(previous).st_mode) | stat.S_IRWXU)  # unless the tree has a mode
             totals = _Totals()
             for item in iter_items_untrusted(database.get, bytes.fromhex(snapshot.root)):
                 self.checkpoint()
                 totals.add(entries=1)
                 self._restore_entry(item, restored, totals, database)
             time.sleep(TICK_NS / _SECOND_NS)  # any later change must give its file another stamp
-            with open_directory(self.top, self.names) as previous, open_directory(self.top, self.names[:-1]) as parent:
-                restored.chmod(stat.S_IMODE(os.fstat(previous).st_mode))
+            with open_directory(self.top, self.names[:-1]) as parent:
                 os.rename(self.names[-1], scratch / "old", src_dir_fd=parent)
                 os.rename(restored, self.names[-1], dst_dir_fd=parent)
 
     def _restore_entry(self, item: Block, top: Path, totals: _Totals, database: StateDatabase) -> None:
         mode, time_ns, names = _parse_item_untrusted(item)
+        content_links = 0 if stat.S_ISDIR(mode) else 1
+        if len(item.links) > content_links:
+            attribute = database.get(item.links[content_links]).data
+            if attribute.startswith(_TOP_MODE_TAG):
+                top.chmod(self._choose_directory_mode(int.from_bytes(attribute.removeprefix(_TOP_MODE_TAG))))
+            item = Block(item.data, item.links[:content_links])  # the form that gets the stamp
         with open_directory(top, names[:-1]) as parent:
             if stat.S_ISDIR(mode):
                 os.mkdir(names[-1], dir_fd=parent)
-                os.chmod(names[-1], 0o777 if self.is_shared else mode & 0o777 | 0o700, dir_fd=parent)
+                os.chmod(names[-1], self._choose_directory_mode(mode), dir_fd=parent)
             elif stat.S_ISLNK(mode):
                 os.symlink(database.get(item.links[0]).data.partition(b"\0")[0], names[-1], dir_fd=parent)
             else:
                 with _open_at(parent, names[-1], os.O_WRONLY | os.O_CREAT | os.O_EXCL) as file:
-                    for piece in iter_items_untrusted(database.get, item.links[0]):
-                        self.checkpoint()
-                        totals.add(size=len(piece.data))
-                        write_with_reserve(file, piece.data)
+                    self._restore_content(item.links[0], file, totals, database)
                     os.fchmod(file, mode & 0o777 | (0o666 if self.is_shared else 0))
                     os.utime(file, ns=(time_ns, time_ns))
                     status = os.fstat(file)
                 if _get_tick_ns(status) == TICK_NS:
-                    database.set_stamp(compute_digest(item.encode()), _compute_stamp("/".join(names), status))
+                    database.set_stamp(compute_digest(item.encode()), compute_stamp("/".join(names), status))
+
+    def _choose_directory_mode(self, saved: int) -> int:
+        return 0o777 if self.is_shared else saved & 0o777 | stat.S_IRWXU
+
+    def _restore_content(self, root: bytes, file: int, totals: _Totals, database: StateDatabase) -> None:
+        for piece in iter_items_untrusted(database.get, root, whole=HOLE_SIZES):
+            self.checkpoint()
+            if piece.data:
+                totals.add(size=len(piece.data))
+                write_with_reserve(file, piece.data)
+            else:
+                totals.add(hole_size=HOLE_SIZES[piece])
+                os.ftruncate(file, os.lseek(file, HOLE_SIZES[piece], os.SEEK_CUR))
+
+
+def _list_extents(entry: _Entry) -> list[range]:
+    if not may_have_holes(entry.status):
+        return [range(entry.status.st_size)]
+    with _open_at(entry.parent, entry.names[-1], os.O_RDONLY) as file:
+        return list(iter_extents(file, entry.status.st_size))
+
+
+def _attach_top_mode(digest: bytes, mode: int, database: StateDatabase) -> bytes:
+    """Return a copy of an entry that also links to the mode of the top directory.
+
+    Release 0.6.0 would reject an entry for that directory, but it ignores additional links. The new block links to the
+    original entry, which would otherwise be freed together with its stamp.
+    """
+    item = database.get(digest)
+    attribute = database.put(Block(_TOP_MODE_TAG + mode.to_bytes(2), (digest,)))
+    return database.put(Block(item.data, (*item.links, attribute)))
 
 
 def _walk(directory: int, parents: tuple[str, ...]) -> Iterator[_Entry]:
@@ -207,16 +284,10 @@ def _parse_item_untrusted(item: Block) -> tuple[int, int, list[str]]:
     return mode, time_ns, names
 
 
-def _compute_stamp(path: str, status: os.stat_result) -> bytes:
-    """Identify a version of a file without reading it. No program can set the time of the last change."""
-    version = (path, status.st_ino, status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-    return hashlib.blake2b(ascii(version).encode(), digest_size=16).digest()
-
-
 def _get_tick_ns(status: os.stat_result) -> int:
     return TICK_NS if status.st_ctime_ns % _SECOND_NS else COARSE_TICK_NS
 
 
 def _require_unchanged(entry: _Entry, file: int) -> None:
-    if _compute_stamp("", os.fstat(file)) != _compute_stamp("", entry.status):
+    if compute_stamp("", os.fstat(file)) != compute_stamp("", entry.status):
         raise UserError(f"{entry.path!r} changed while it was read", "a container must not write to it during a save")

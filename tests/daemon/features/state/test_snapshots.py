@@ -1,16 +1,21 @@
 """Tests the conversion between a directory and blocks, and the transfer of those blocks."""
 
+import mmap
 import os
 import stat
 import struct
+import subprocess
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 
 import pytest
 import trio
 import trio.testing
 
+from coterie.features.exec.seed import pack_seed, unpack_seed
 from coterie.features.state import snapshots
 from coterie.features.state.blocks import Block, TreeBuilder, decode_block_untrusted, iter_items_untrusted
 from coterie.features.state.database import DamagedState, StateDatabase
@@ -48,7 +53,7 @@ class Site:
         return size
 
     def describe(self) -> dict:
-        return {path.relative_to(self.path): describe_entry(path) for path in self.path.rglob("*")}
+        return {path.relative_to(self.path): describe_entry(path) for path in (self.path, *self.path.rglob("*"))}
 
 
 def describe_entry(path: Path):
@@ -117,6 +122,8 @@ def test_a_replaced_save_is_freed(site) -> None:
 
 
 def test_an_unchanged_file_is_not_read_again(site, monkeypatch) -> None:
+    if subprocess.check_output(["stat", "-fc", "%T", site.path]) == b"tmpfs\n":
+        site.directory = replace(site.directory, may_be_mapped=False)
     monkeypatch.setattr(snapshots, "TICK_NS", 0)
     (site.path / "file").write_text("text")
     snapshot = site.save()
@@ -163,11 +170,12 @@ def test_a_forged_tree_writes_nothing(site, other, path: bytes) -> None:
     assert os.listdir(site.path) == []
 
 
-def test_an_oversized_state_is_refused_and_the_previous_save_stays(site) -> None:
+def test_an_oversized_state_is_refused_and_the_previous_save_stays(site, monkeypatch) -> None:
+    monkeypatch.setattr(snapshots, "STATE_BYTES_MAX", 10 * 1024)
     (site.path / "file").write_text("first")
     snapshot = site.save()
-    os.truncate(site.path / "file", snapshots.STATE_BYTES_MAX + 1)
-    with pytest.raises(UserError, match="larger than 10 GiB"):
+    (site.path / "file").write_bytes(bytes(snapshots.STATE_BYTES_MAX + 1))
+    with pytest.raises(UserError, match="larger than 10 KiB"):
         site.save()
     site.restore(snapshot)
     assert (site.path / "file").read_text() == "first"
@@ -199,3 +207,97 @@ def test_any_bytes_are_a_block_or_are_rejected() -> None:
         encoded = chance.randbytes(chance.choice((0, 1, 33, 4000, 20_000)))
         with suppress(BadMessage):
             assert decode_block_untrusted(encoded).encode() == encoded
+
+
+@pytest.mark.parametrize("create", [Path.touch, Path.mkdir, lambda path: path.symlink_to("x")])
+async def test_the_top_directory_keeps_its_mode(site, other, create) -> None:
+    create(site.path / "first")
+    for mode in (0o700, 0o750, 0o755):
+        site.path.chmod(mode)
+        snapshot = site.save()
+        await site.copy_to(other, snapshot)
+        other.restore(snapshot)
+        assert other.describe() == site.describe()
+
+
+def write_sparse(path: Path, size: int, offsets: list[int]) -> None:
+    with path.open("wb") as file:
+        for offset in offsets:
+            os.pwrite(file.fileno(), b"data", offset)
+        file.truncate(size)
+
+
+@pytest.mark.parametrize("offsets", [[], [0], [16_382, 2**35 + 5000], [2**40 - 4]])
+async def test_a_sparse_file_counts_and_travels_by_its_data(site, other, offsets: list[int]) -> None:
+    write_sparse(site.path / "file", 2**40, offsets)
+    snapshot = site.save()
+    assert snapshot.size < 100_000
+    assert await site.copy_to(other, snapshot) < 500_000
+    other.restore(snapshot)
+    status = (other.path / "file").stat()
+    assert status.st_size == 2**40
+    assert status.st_blocks < 1000
+    with (other.path / "file").open("rb") as file:
+        assert [os.pread(file.fileno(), 4, offset) for offset in offsets] == [b"data"] * len(offsets)
+    assert other.save() == snapshot
+
+
+def test_holes_of_any_shape_keep_the_content(site) -> None:
+    chance = Random(0)
+    for number in range(40):
+        size = chance.randrange(1, 150) * 4096 + chance.choice((-1, 0, 1))
+        write_sparse(site.path / str(number), size, chance.sample(range(size), chance.randrange(6)))
+    before = site.describe()
+    site.restore(site.save())
+    assert site.describe() == before
+
+
+@pytest.fixture
+def site_on_tmpfs():
+    with TemporaryDirectory(dir="/dev/shm") as top:
+        yield Site(Path(top))
+
+
+def test_a_write_through_a_closed_map_is_saved_on_tmpfs(site_on_tmpfs) -> None:
+    site = site_on_tmpfs
+    (site.path / "file").write_text("1")
+    site.restore(site.save())
+    with (site.path / "file").open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[0] += 1
+    site.restore(site.save())
+    assert (site.path / "file").read_text() == "2"
+
+
+def test_files_that_are_never_mapped_are_not_read_again_on_tmpfs(site_on_tmpfs, monkeypatch) -> None:
+    site = site_on_tmpfs
+    site.directory = replace(site.directory, may_be_mapped=False)
+    (site.path / "file").write_text("1")
+    snapshot = site.save()
+    site.restore(snapshot)
+    monkeypatch.setattr(os, "pread", None)
+    with closing(site.database):
+        assert site.directory.take_snapshot(lambda _: True, site.database) == snapshot
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_a_seed_is_the_directory_as_it_is(site, other, tmp_path, exists: bool) -> None:
+    (site.path / "clone" / ".git").mkdir(parents=True)
+    (site.path / "link").symlink_to("clone")
+    write_sparse(site.path / "\udcff", 1_000_000, [5])
+    site.path.chmod(0o700)
+    if not exists:
+        os.removedirs(other.path)
+    pack_seed(site.path, tmp_path / "seed.zip")
+    unpack_seed(tmp_path / "seed.zip", other.path)
+    assert other.describe() == site.describe()
+    assert os.listdir(other.path.parent) == ["data"]
+    assert (tmp_path / "seed.zip").stat().st_size < 100_000
+
+
+def test_an_oversized_seed_is_refused_before_it_is_read(site, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(snapshots, "STATE_BYTES_MAX", 5)
+    monkeypatch.setattr(os, "pread", None)
+    for name in "ab":
+        (site.path / name).write_text("text")
+    with pytest.raises(UserError, match="larger than"):
+        pack_seed(site.path, tmp_path / "seed.zip")

@@ -1,14 +1,14 @@
 """Moves a named state between a directory of the user and the daemon, which may not be able to reach it."""
 
 import os
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
 from coterie.actions.source.data_directories import DATA_DIR_FILES
-from coterie.client.calls.client import Client
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.tree_stream import TreeDecoder, encode_tree
 from coterie.features.state.snapshots import Snapshot, StateDirectory
@@ -16,6 +16,7 @@ from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
+    from coterie.client.calls.client import Client
     from coterie.formats.documents import NamedStateDocument
 
 TRANSFER_S_MAX: Final = 7200.0
@@ -35,32 +36,50 @@ def _open_scratch_database(parent: Path) -> Generator[StateDatabase]:
         raise UserError(f"cannot copy the state: {error}") from None
 
 
-def upload_directory(client: Client, selection: Mapping[str, object], directory: Path) -> "NamedStateDocument":
-    client.post("/v1/states/check", None, timeout_s=TRANSFER_S_MAX, **selection)  # fail before a long read
+@dataclass(frozen=True, slots=True)
+class EncodedTree:
+    snapshot: Snapshot
+    chunks: Iterator[bytes]
+
+
+@contextmanager
+def encode_directory(directory: Path) -> Generator[EncodedTree]:
+    """Yield a directory as a stream. Raise UserError."""
     for parent, _, files in os.walk(directory):
         if set(DATA_DIR_FILES).issubset(files):
             raise UserError(
                 f"{parent} has a daemon's key, and every machine can read state", "upload another directory"
             )
     with _open_scratch_database(get_large_temporary_dir()) as database:
-        snapshot = StateDirectory(directory.resolve(), ()).take_snapshot(lambda _: False, database)
-        query = {**selection, "files": snapshot.files, "size": snapshot.size}
-        state: NamedStateDocument = client.post_stream(
-            _CONTENT_PATH, encode_tree(database, snapshot.root), TRANSFER_S_MAX, query
-        )
-    return state
+        source = StateDirectory(directory.resolve(), (), may_be_mapped=False)  # a new database has no stamps to doubt
+        source.check_limits()
+        snapshot = source.take_snapshot(lambda _: False, database)
+        yield EncodedTree(snapshot, encode_tree(database, snapshot.root))
 
 
-def download_directory(client: Client, query: Mapping[str, object], directory: Path) -> None:
-    """Create a directory, or replace an empty one."""
-    directory = directory.resolve()
-    if directory == Path.cwd() or (directory.exists() and any(directory.iterdir())):
-        raise UserError(f"{directory} is in use, and the download would replace it", "name a new directory")
+def decode_directory(chunks: Iterable[bytes], directory: Path) -> None:
+    """Create a directory from a stream, or replace an empty one. Raise UserError."""
     with _open_scratch_database(directory.parent) as database:
         decoder = TreeDecoder(database)
-        for chunk in client.get_stream(_CONTENT_PATH, TRANSFER_S_MAX, query):
+        for chunk in chunks:
             decoder.feed(chunk)
         restored = database.path.parent / "top" / "state"
         restored.mkdir(parents=True)
         StateDirectory(restored.parent, (restored.name,)).restore(Snapshot(decoder.finish(), 0, 0), database)
         restored.rename(directory)
+
+
+def upload_directory(client: "Client", selection: Mapping[str, object], directory: Path) -> "NamedStateDocument":
+    client.post("/v1/states/check", None, timeout_s=TRANSFER_S_MAX, **selection)  # fail before a long read
+    with encode_directory(directory) as tree:
+        query = {**selection, "files": tree.snapshot.files, "size": tree.snapshot.size}
+        state: NamedStateDocument = client.post_stream(_CONTENT_PATH, tree.chunks, TRANSFER_S_MAX, query)
+    return state
+
+
+def download_directory(client: "Client", query: Mapping[str, object], directory: Path) -> None:
+    """Create a directory, or replace an empty one."""
+    directory = directory.resolve()
+    if directory == Path.cwd() or (directory.exists() and any(directory.iterdir())):
+        raise UserError(f"{directory} is in use, and the download would replace it", "name a new directory")
+    decode_directory(client.get_stream(_CONTENT_PATH, TRANSFER_S_MAX, query), directory)
