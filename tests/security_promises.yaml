@@ -309,10 +309,11 @@
         - test_rules_and_secrets_cannot_be_shared_separately_in_any_order
         - test_rules_for_a_clone_and_a_shared_secret_exclude_each_other_in_any_order
     - promise: >-
-        Uncommitted `.secrets`, `.vars` and `.env` files at the top of a source tree never enter it. Those in
-        subdirectories do, unless Git ignores them.
+        Uncommitted `.secrets`, `.vars` and `.env` files stay out of a source tree, also in subdirectories and nested
+        clones, unless `coterie exec` names them.
       tests:
         - test_value_files_enter_a_source_tree_only_as_committed
+        - test_value_files_are_excluded_in_subdirectories_and_nested_clones
     - promise: >-
         Code from a fork cannot read stored secrets.
       tests:

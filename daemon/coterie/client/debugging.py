@@ -119,7 +119,10 @@ class DebugClient:
     def _pack_changes(self, tree: Path, theirs: Manifest, archive: Path) -> tuple[Manifest, Sequence[str]]:
         """Write the files that differ from the job's to `archive`. Return the changes and the paths left out."""
         changes = compare_manifests(theirs, build_manifest(tree)) if theirs else {}
-        for name in (*DEFAULT_VALUE_FILES, *find_value_files(tree, self._value_files)):
+        defaults = [
+            name for name in changes if Path(name).name in DEFAULT_VALUE_FILES
+        ]  # also those that only the job has
+        for name in (*defaults, *find_value_files(tree, self._value_files, (*theirs, *changes))):
             changes.pop(name, None)
         written = [name for name, version in changes.items() if version != DELETED]
         added, deleted = len(changes.keys() - theirs.keys()), len(changes) - len(written)

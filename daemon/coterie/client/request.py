@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coterie.client.calls.client import Client
 from coterie.formats.nested_steps import iter_all_steps
-from coterie.system.locations import get_home_dir
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -219,13 +218,14 @@ def upload_tree(
 
     `workflow` is the workflow's text, which may request more Git history than the latest commit. `on_warning` is called
     for each excluded file. `value_files` are the files from which secrets and variables were read. A tree that
-    `is_long_lived` must be readable by any member that may join later. Raise UserError if the tree is too large or is
-    the root or home directory.
+    `is_long_lived` must be readable by any member that may join later. Raise UserError if the tree is too large or
+    contains the home directory.
     """
+    from coterie.actions.source.home_directories import contains_home
     from coterie.actions.source.requirements import find_requirements
     from coterie.actions.source.tree import pack_for_run, pack_source
 
-    if root in (Path("/"), get_home_dir()):
+    if contains_home(root):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
     status = client.status()  # also fails before archiving a large tree if the daemon is not running
     for_older = is_long_lived or not status.get("accepts_packed_trees")

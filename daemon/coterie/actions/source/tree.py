@@ -11,6 +11,7 @@ from typing import Final, Literal
 
 from coterie.actions.source.data_directories import DataDirectories
 from coterie.actions.source.extraction import stays_inside
+from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.actions.source.git.git_command import query_git, run_git_if_repository
 from coterie.actions.source.history import append_history, get_origin_url, is_small
 from coterie.actions.source.plain_files import add_large_files, add_plain_files
@@ -91,24 +92,21 @@ def pack_source(
     mode: Mode = "w",
     value_files: Collection[Path] = (),
     selected: Collection[str] | None = None,
+    requested: Collection[str] = (),
 ) -> PackResult:
     """Write or append the tree at `root`, without `.git`, to the tar file `out`.
 
     In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Omit
     `value_files` and the default files of secrets and variables, unless they are committed and unchanged. Raise
-    UserError if the tree is too large. `selected` replaces the list of its files.
+    UserError if the tree is too large. `selected` replaces the list of its files. The user has asked for the
+    `requested` ones by name, so they are not omitted.
     """
     names = set(list_source_files(root) if selected is None else selected)
-    excluded = sorted(name for name in names & find_value_files(root, value_files) if not _is_committed(root, name))
+    private = names.intersection(find_value_files(root, value_files, names)).difference(requested)
+    committed = CommittedFiles()
+    excluded = sorted(name for name in private if not committed.contains(root / name))
     result = _pack(root, iter(names.difference(excluded)), out, files_max, bytes_max, mode, _read_index_modes(root))
     return replace(result, skipped=(*result.skipped, *(f"{name}: {EXCLUSION_REASON}" for name in excluded)))
-
-
-def _is_committed(root: Path, name: str) -> bool:
-    """Return whether HEAD contains the file with its current content."""
-    pathspec = ("--", f":(literal){name}")
-    is_in_head = query_git(root, "ls-tree", "HEAD", *pathspec) != ""
-    return is_in_head and not query_git(root, "diff", "--name-only", "HEAD", *pathspec)
 
 
 def pack_directory(
@@ -179,7 +177,7 @@ def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
 
 
 def list_source_files(root: Path) -> Iterator[str]:
-    """Yield the paths of a source tree's files. Skip data directories and, in a git work tree, ignored files.
+    """Yield the paths of a source tree's files. Skip data directories and the files that their repository ignores.
 
     Outside git, yield the directory of a Python virtual environment but not its files, because a virtual environment
     cannot be relocated.
@@ -187,26 +185,36 @@ def list_source_files(root: Path) -> Iterator[str]:
     if run_git_if_repository(root, "rev-parse", "--is-inside-work-tree") is not None:
         names = _list_git_files(root, "", SUBMODULE_DEPTH_MAX)
     else:
-        names = _list_all_files(root, include_venvs=False)
+        names = _list_all_files(root, is_source=True)
     data_dirs = DataDirectories(root)
     yield from (name for name in names if not data_dirs.contains(name))
 
 
-def _list_all_files(root: Path, include_venvs: bool = True) -> Iterator[str]:
+def _list_all_files(root: Path, is_source: bool = False) -> Iterator[str]:
+    """If the directory `is_source`, leave out virtual environments, and let git list the clones in it."""
     unlisted_dirs: list[str] = []  # yielded in place of their content
     for directory, subdirectories, files in os.walk(
         root, onerror=lambda error: unlisted_dirs.append(str(error.filename))
     ):
         subdirectories[:] = [name for name in subdirectories if name != ".git"]
-        if not include_venvs and directory != str(root) and _VENV_MARKER in files:
+        if is_source and directory != str(root) and _VENV_MARKER in files:
             unlisted_dirs.append(directory)
             subdirectories.clear()
             continue
         relative = Path(directory).relative_to(root).as_posix()
         prefix = "" if relative == "." else f"{relative}/"
+        if is_source and _is_clone(directory):
+            yield from _list_git_files(Path(directory), prefix, SUBMODULE_DEPTH_MAX)
+            subdirectories.clear()
+            continue
         links = [name for name in subdirectories if (Path(directory) / name).is_symlink()]
         yield from (prefix + name for name in (*files, *links))
     yield from (Path(directory).relative_to(root).as_posix() for directory in unlisted_dirs)
+
+
+def _is_clone(directory: str) -> bool:
+    """In a submodule or an additional work tree, `.git` is a file."""
+    return os.path.isfile(f"{directory}/.git") or os.path.exists(f"{directory}/.git/HEAD")
 
 
 def _list_git_files(root: Path, prefix: str, depth: int) -> Iterator[str]:

@@ -12,13 +12,16 @@ DEFAULT_VALUE_FILES: Final = (".secrets", ".vars", ".env")
 EXCLUSION_REASON: Final = "a file of secrets or variables is included only as it was committed"
 
 
-def find_value_files(root: Path, explicit: Iterable[Path] = ()) -> frozenset[str]:
+def find_value_files(root: Path, explicit: Iterable[Path] = (), names: Iterable[str] = ()) -> frozenset[str]:
     """Return the paths, relative to `root`, of the default and `explicit` value files that exist in that tree.
 
-    For a symlink, both the link and its target are returned.
+    Default ones are looked for in `root`, and next to each of `names`, which are files of the tree. For a symlink,
+    both the link and its target are returned.
     """
     top = Path(os.path.realpath(root))
-    files = [path for path in (*(root / name for name in DEFAULT_VALUE_FILES), *explicit) if os.path.isfile(path)]
+    directories = {"", *map(os.path.dirname, names)}
+    defaults = (os.path.join(root, directory, name) for directory in directories for name in DEFAULT_VALUE_FILES)
+    files = [Path(path) for path in (*defaults, *explicit) if os.path.isfile(path)]
     locations = [
         location
         for path in files

@@ -14,7 +14,7 @@ from typing import IO, Final
 
 from coterie.actions.source.data_directories import DATA_DIR_FILES, DataDirectories
 from coterie.actions.source.git.git_command import GitFailed, run_git
-from coterie.actions.source.value_files import EXCLUSION_REASON
+from coterie.actions.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files
 from coterie_protocols.errors import UserError
 
 FILES_MAX: Final = 200_000
@@ -45,7 +45,8 @@ class WorkTree:
 class WorkTreeRecorder:
     """A recorder of work trees. `skipped` lists the paths that were not recorded, with reasons.
 
-    Uncommitted changes to `value_files`, which are paths in the top-level tree, are not recorded.
+    Uncommitted changes to `value_files`, which are paths in the top-level tree, are not recorded. Nor are those to the
+    default value files of any directory.
     """
 
     def __init__(self, staging_dir: Path, value_files: Collection[str] = ()) -> None:
@@ -74,14 +75,17 @@ class WorkTreeRecorder:
             shutil.copy2(real_index, index)  # git needs the original time to notice edits made in the same second
         environment = {**self.environment, "GIT_INDEX_FILE": str(index)}
         data_dirs = DataDirectories(directory)
-        pathspecs = [f":(glob)**/{name}" for name in DATA_DIR_FILES]
-        tracked = query_work_tree(directory, environment, "ls-files", "-z", f"--with-tree={commit}", "--", *pathspecs)
-        data_dirs.refuse_tracked(tracked.split("\0")[:-1])
-        names = "".join(f"{name}\0" for name in self._list_changed(directory, environment, prefix, data_dirs))
+        pathspecs = [f":(glob)**/{name}" for name in (*DATA_DIR_FILES, *DEFAULT_VALUE_FILES)]
+        listing = query_work_tree(directory, environment, "ls-files", "-z", f"--with-tree={commit}", "--", *pathspecs)
+        tracked = listing.split("\0")[:-1]
+        data_dirs.refuse_tracked([name for name in tracked if os.path.basename(name) in DATA_DIR_FILES])
+        changed = list(self._list_changed(directory, environment, prefix, data_dirs))
+        names = "".join(f"{name}\0" for name in changed)
         # A job reads these objects only once, so use the fastest compression.
         update = ("-c", "core.looseCompression=1", "update-index", "--add", "--remove", "--replace", "-z", "--stdin")
         query_work_tree(directory, environment, *update, stdin=names)
         value_files = frozenset(name.removeprefix(prefix) for name in self._value_files if name.startswith(prefix))
+        value_files |= find_value_files(directory, names=(*tracked, *changed))
         if value_files:
             self._restore_committed(directory, environment, commit, prefix, value_files)
         files = query_work_tree(directory, environment, "write-tree", "--missing-ok").strip()

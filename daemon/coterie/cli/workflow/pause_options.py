@@ -40,7 +40,8 @@ def require_ignored_value_files(directory: Path, value_files: Collection[Path]) 
 
     top = query_git(directory, "rev-parse", "--show-toplevel")
     root = Path(top) if top else directory
-    exposed = find_value_files(root, value_files) - find_value_files(root)
+    names = find_value_files(root, value_files)
+    exposed = names - find_value_files(root, names=names)
     if top:
         exposed &= {*find_uncommitted_paths(root)}
     if exposed:

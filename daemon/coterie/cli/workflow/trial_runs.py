@@ -25,7 +25,7 @@ _LINE_CHARS_MAX: Final = 1000
 def find_trial_changes(root: Path, value_files: Iterable[Path]) -> list[str]:
     """Return the uncommitted paths that a run of the work tree `root` would contain."""
     paths = find_uncommitted_paths(root)
-    excluded = find_value_files(root, value_files) if paths else frozenset[str]()
+    excluded = find_value_files(root, value_files, paths) if paths else frozenset[str]()
     return [path for path in paths if path not in excluded]
 
 

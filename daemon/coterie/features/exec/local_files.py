@@ -11,7 +11,7 @@ from typing import IO, NamedTuple
 from zipfile import ZipFile, ZipInfo
 
 from coterie.actions.sandbox.untrusted_files import open_directory
-from coterie.actions.source.git.git_command import run_git_if_repository
+from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.features.exec.invocation import FILES_DIR
 from coterie.features.exec.options import is_in_git, is_within
 from coterie.features.exec.records import Destination, read_record, write_record
@@ -22,6 +22,11 @@ class _Delivered(NamedTuple):
     batch: str
 
 
+def read_deliveries(top: Path) -> dict[str, str]:
+    """Return the digest of each file at its last delivery to a command that was given in `top`."""
+    return dict(read_record(f"files {top}") or {})
+
+
 class LocalFiles:
     """Nothing is deleted. A file is replaced only if it is unchanged since a delivery or a commit, or by `force`."""
 
@@ -29,6 +34,7 @@ class LocalFiles:
         self._top = Path(destination.directory)
         self._outputs = destination.outputs
         self._force = force
+        self._committed = CommittedFiles()
         self._delivered: dict[str, _Delivered] = {}
         self.problems: list[str] = []
         self.changed: list[str] = []
@@ -39,19 +45,7 @@ class LocalFiles:
 
     @cached_property
     def _earlier(self) -> dict[str, str]:
-        """The digest of each file at its last delivery."""
-        return dict(read_record(f"files {self._top}") or {})
-
-    @cached_property
-    def _committed(self) -> set[str]:
-        def list_names(*arguments: str) -> set[str]:
-            return set((run_git_if_repository(self._top, *arguments, "-z") or "").split("\0"))
-
-        tracked = list_names("ls-files") - {""}
-        if not tracked:
-            return tracked
-        staged = list_names("diff", "--cached", "--name-only", "--relative")
-        return tracked - staged - list_names("ls-files", "--modified")
+        return read_deliveries(self._top)
 
     def close(self) -> None:
         if self._delivered:
@@ -111,7 +105,7 @@ class LocalFiles:
         return path
 
     def _may_replace(self, name: str, digest: str) -> bool:
-        return self._force or self._earlier.get(name) == digest or name in self._committed
+        return self._force or self._earlier.get(name) == digest or self._committed.contains(self._top / name)
 
 
 def _hash_file(parent: int, name: str) -> str:

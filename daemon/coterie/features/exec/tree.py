@@ -9,26 +9,32 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from coterie.actions.source.data_directories import DataDirectories
-from coterie.actions.source.git.git_command import find_source_root
+from coterie.actions.source.git.git_command import find_source_root, run_git_if_repository
+from coterie.actions.source.home_directories import contains_home
 from coterie.actions.source.tree import list_source_files, pack_source
 from coterie.cli.render.output import print_message
+from coterie.features.exec.local_files import read_deliveries
 from coterie.features.exec.options import is_in_git, is_within
-from coterie.system.locations import get_home_dir
-from coterie_protocols.errors import UserError
+from coterie.formats.humanize import format_count
+from coterie_protocols.errors import UserError, format_truncated_list
 
 
 class LocalTree:
     """The repository of the current directory, or else that directory. A *name* is a path relative to `root`.
 
-    The `omitted` directories do not travel. The methods raise UserError or OSError.
+    The `outputs` and `state` directories do not travel. The methods raise UserError or OSError.
     """
 
-    def __init__(self, omitted: Iterable[str]) -> None:
+    def __init__(self, outputs: Iterable[str], state: str | None = None) -> None:
         self.root = find_source_root(Path.cwd() / "command")
-        if self.root in (Path("/"), get_home_dir()):
+        if contains_home(self.root):
             raise UserError(f"every machine would get all of {self.root}", "run this in the command's own directory")
         self._data_dirs = DataDirectories(self.root)
-        self._omitted = list(map(self.to_name, omitted))
+        self._outputs = list(map(self.to_name, outputs))
+        self._states = [self.to_name(state)] if state else []
+        self._omitted = [*self._outputs, *self._states]
+        self._requested: set[str] = set()
+        """The files that the user has named one by one. They travel even if they look like files of secrets."""
 
     def to_name(self, path: str) -> str:
         name = os.path.relpath(path, self.root)
@@ -51,6 +57,8 @@ class LocalTree:
             if not found:
                 hint = "check the pattern; files in --output and --state directories do not count"
                 raise UserError(f"{option} {pattern!r} matches no file", hint)
+            if os.path.isfile(pattern):
+                self._requested.update(found)
             names += found
         return list(dict.fromkeys(names))
 
@@ -68,12 +76,37 @@ class LocalTree:
         return f"./{path}" if path.startswith("-") else path
 
     def pack_source(self, tar: Path, added: Collection[str], removed: Collection[str]) -> None:
-        names = {name for name in list_source_files(self.root) if not is_within(name, self._omitted)}
+        sources = set(list_source_files(self.root))
+        names = {name for name in sources if not is_within(name, self._omitted)}
+        self._warn_about_hidden_files(sources - names)
         # A link among the parents of a separate file would stand where its directory must be.
         directories = set(map(os.path.dirname, (*added, *removed)))
         parents = directories.union(str(parent) for name in directories for parent in Path(name).parents)
-        for skipped in pack_source(self.root, tar, selected=names.difference(removed, parents).union(added)).skipped:
+        selected = names.difference(removed, parents).union(added)
+        for skipped in pack_source(self.root, tar, selected=selected, requested=self._requested).skipped:
             print_message(f"excluded from the source tree: {skipped}")
+
+    def _warn_about_hidden_files(self, omitted: Collection[str]) -> None:
+        """The results of earlier runs count only once Git tracks them. The files of a state travel separately."""
+        for output in self._outputs:
+            hidden = {name for name in omitted if is_within(name, [output]) and not is_within(name, self._states)}
+            if hidden:
+                hidden -= self._find_untracked_results(output)
+            if hidden:
+                print_message(
+                    f"warning: --output {self.to_item(output)} starts empty, so the command will not see "
+                    f"{format_count(len(hidden), 'file')} of the source tree: {format_truncated_list(sorted(hidden))}; "
+                    "if it needs them, write to another directory"
+                )
+
+    def _find_untracked_results(self, output: str) -> set[str]:
+        results: set[str] = set()
+        for directory in {Path(output), *Path(output).parents}:  # an earlier command may have been given in any of them
+            results.update(str(directory / name) for name in read_deliveries(self.root / directory))
+        if not results or not (self.root / output).is_dir():
+            return results
+        tracked = run_git_if_repository(self.root / output, "ls-files", "-z") or ""
+        return results.difference(f"{output}/{name}" for name in tracked.split("\0"))
 
     def pack_files(self, path: Path, names: Iterable[str]) -> None:
         with open_zip(path) as archive:

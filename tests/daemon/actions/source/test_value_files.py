@@ -92,3 +92,16 @@ def test_warns_before_a_workflow_pushes_from_a_dirty_tree(
     assert capsys.readouterr().err == ""
     warn_if_workflow_pushes([f"on: push\n{step}\n"], ["notes.txt"])
     assert ("notes.txt" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize("in_git", [True, False])
+def test_value_files_are_excluded_in_subdirectories_and_nested_clones(tmp_path: Path, in_git: bool) -> None:
+    root = create_tree(tmp_path / "app", in_git=in_git)
+    for nested in (create_tree(root / "plain", in_git=False), create_tree(root / "clone")):
+        (nested / ".vars").unlink()
+        (nested / ".vars").symlink_to("prod [1].env")
+    if in_git:
+        git(root, "add", "plain/.secrets")
+    files = pack(root)
+    assert {"plain/.gitattributes", "clone/.gitattributes"} <= files.keys()
+    assert [name for name, content in files.items() if b"private" in content] == []

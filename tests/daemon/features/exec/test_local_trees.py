@@ -1,0 +1,109 @@
+"""Private files stay on this machine, and local edits survive a delivery."""
+
+import io
+import tarfile
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+
+from coterie.client.calls.client import Client
+from coterie.client.request import upload_tree
+from coterie.features.exec.local_files import LocalFiles
+from coterie.features.exec.records import Destination
+from coterie.features.exec.tree import LocalTree
+from coterie_protocols.errors import UserError
+from support.git_repository import WorkTree
+
+
+@pytest.fixture
+def clone(tmp_path, monkeypatch) -> WorkTree:
+    tree = WorkTree.create(tmp_path / "plain" / "clone")
+    tree.commit({"out/a": "committed\n", ".gitignore": "ignored\n"})
+    monkeypatch.chdir(tree.directory)
+    return tree
+
+
+def deliver(name: str) -> LocalFiles:
+    files = LocalFiles(Destination(str(Path.cwd()), [str(Path(name).parent)]), force=False)
+    with ZipFile(io.BytesIO(), "w") as archive:
+        archive.writestr(f"files/{name}", "delivered")
+        files.extract(archive, "")
+    files.close()
+    return files
+
+
+def pack(tmp_path: Path, tree: LocalTree, *include: str) -> set[str]:
+    tree.pack_source(tmp_path / "source.tar", tree.match_files("--include", include), ())
+    with tarfile.open(tmp_path / "source.tar") as tar:
+        return set(tar.getnames())
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ("status",),
+        ("add", "out/a"),
+        ("rm", "--cached", "out/a"),
+        ("update-index", "--skip-worktree", "out/a"),
+        ("update-index", "--assume-unchanged", "out/a"),
+        ("config", "filter.strip.clean", "echo committed"),
+    ],
+)
+def test_a_delivery_keeps_an_uncommitted_edit(clone, command: tuple[str, ...]) -> None:
+    clone.write({"out/a": "my change\n", ".gitattributes": "a filter=strip"})
+    clone.git(*command)
+    assert deliver("out/a").changed == ["out/a"]
+    assert Path("out/a").read_text() == "my change\n"
+
+
+@pytest.mark.parametrize("end", ["lf", "crlf"])
+def test_a_delivery_replaces_a_committed_file(clone, end: str) -> None:
+    clone.commit({".gitattributes": f"a eol={end}"})
+    Path("out/a").unlink()
+    clone.git("checkout", "out/a")
+    assert deliver("out/a").replaced == ["out/a"]
+
+
+@pytest.mark.parametrize("directory", ["disk/user", "homes/user", "disk", "."])
+def test_a_home_directory_and_its_parents_are_refused_behind_links(tmp_path, monkeypatch, directory: str) -> None:
+    (tmp_path / "disk" / "user").mkdir(parents=True)
+    (tmp_path / "homes").symlink_to("disk")
+    monkeypatch.setenv("HOME", str(tmp_path / "homes" / "user"))
+    monkeypatch.chdir(tmp_path / directory)
+    with pytest.raises(UserError, match="all of"):
+        LocalTree([])
+    with pytest.raises(UserError, match="all of"):
+        upload_tree(Client(tmp_path / "socket"), tmp_path / directory)
+
+
+def test_an_ignored_home_directory_is_no_obstacle(clone, tmp_path, monkeypatch) -> None:
+    clone.write({"ignored/key": "private"})
+    monkeypatch.setenv("HOME", str(clone.directory / "ignored"))
+    assert pack(tmp_path, LocalTree([])) == {".gitignore", "out/a"}
+
+
+@pytest.mark.parametrize(("directory", "prefix"), [("out", ""), ("..", "clone/")])
+def test_private_files_stay_behind_at_any_depth(clone, tmp_path, monkeypatch, directory: str, prefix: str) -> None:
+    clone.commit({"edited/.env": "public", "same/.env": "public"})
+    clone.git("update-index", "--assume-unchanged", "edited/.env")
+    clone.write(dict.fromkeys(("ignored", "out/ignored", ".env", "out/.secrets", "edited/.env"), "private"))
+    monkeypatch.chdir(directory)
+    assert pack(tmp_path, LocalTree([])) == {prefix + name for name in (".gitignore", "out/a", "same/.env")}
+
+
+def test_a_file_of_secrets_travels_only_if_it_is_named(clone, tmp_path) -> None:
+    clone.write({"out/.env": "private"})
+    assert "out/.env" not in pack(tmp_path, LocalTree([]), "out")
+    assert "out/.env" in pack(tmp_path, LocalTree([]), "out/.env")
+
+
+def test_an_output_that_hides_sources_is_reported(clone, tmp_path, capsys) -> None:
+    clone.write(dict.fromkeys(("out/draft", "out/ignored", "out/state/file"), "text"))
+    deliver("out/a")
+    deliver("out/result")
+    pack(tmp_path, LocalTree(["out"], "out/state"))
+    assert "2 files of the source tree: out/a, out/draft;" in capsys.readouterr().err
+    deliver("new/result")
+    pack(tmp_path, LocalTree(["out", "new"], "out"))
+    assert capsys.readouterr().err == ""
