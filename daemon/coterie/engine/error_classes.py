@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from types import TracebackType
 from typing import Final, Literal, get_args
 
+from coterie.engine.text_cuts import CUTS
 from coterie_protocols.errors import UserError
 
 ErrorClass = Literal[
@@ -171,7 +172,7 @@ def truncate_middle(text: str, characters_max: int) -> str:
         mark = f"\n... {len(text) - characters_max} characters omitted ...\n"
         head = characters_max // 4
         tail = characters_max - head - len(mark)
-        text = text[:head] + mark + text[-tail:]
+        text = CUTS.truncate(text, head) + mark + text[CUTS.find_split(text, len(text) - tail) :]
     return text.encode("utf-8", "backslashreplace").decode()
 
 

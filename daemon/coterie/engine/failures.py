@@ -177,17 +177,22 @@ class Classifier:
             raise UserError(f"unknown error class {error_class!r}", "valid classes: " + ", ".join(ERROR_CLASSES))
         self._rules.append((_build_predicate(rule), error_class))
 
-    def classify(self, error: BaseException, now_s: float | None = None) -> Failure:
-        """Return the Failure for an exception. `now_s` is the Unix time, needed to interpret Retry-After dates."""
+    def classify(self, error: BaseException, now_s: float | None = None, *, chars_max: int = 0) -> Failure:
+        """Return the Failure for an exception. `now_s` is the Unix time, needed to interpret Retry-After dates.
+
+        `chars_max` replaces the usual limits of its message and its detail.
+        """
         rule_errors: list[str] = []
         error_class, source = self._find_class(error, rule_errors, CAUSES_MAX)
         retry_after_s = _get_retry_after_s(source, now_s)
         detail = error.detail if isinstance(error, StepFailed) and error.detail is not None else format_traceback(error)
         return Failure(
             error_class=error_class,
-            message=truncate_middle(get_error_message(error) or type(error).__name__, MESSAGE_CHARACTERS_MAX),
+            message=truncate_middle(
+                get_error_message(error) or type(error).__name__, chars_max or MESSAGE_CHARACTERS_MAX
+            ),
             type_name=type(error).__qualname__,
-            detail=truncate_middle("\n".join([detail, *rule_errors]), DETAIL_CHARACTERS_MAX),
+            detail=truncate_middle("\n".join([detail, *rule_errors]), chars_max or DETAIL_CHARACTERS_MAX),
             retry_after_s=retry_after_s,
         )
 

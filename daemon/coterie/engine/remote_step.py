@@ -23,6 +23,7 @@ from coterie.engine.distributed.payload import WORKFLOW_JOB_ID
 from coterie.engine.distributed.runner_commands import format_workflow_command, print_line, write_outputs
 from coterie.engine.distributed.stored_results import store_result
 from coterie.engine.functions.archives import store_files
+from coterie.engine.text_cuts import CUTS
 from coterie.formats.failure_summary import CAUSE_TITLE
 from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.errors import UserError
@@ -40,6 +41,8 @@ def main() -> int:
     except UserError as error:
         _print_cause(_describe(error))
         return error.exit_code
+    for value in work.env.values():
+        CUTS.keep_whole(value)
     failure_code = FAILED
     try:
         report = anyio.run(_execute, work)

@@ -72,6 +72,8 @@ class LineSplitter:
                 else:
                     yield from self._split_long_line(line)
             self._append(last)
+        if self._buffer_chars < self._chars_max:
+            return  # the policy may need time to compute its lookahead
         lookahead = 0 if self._split_policy is None else self._split_policy.lookahead
         if self._buffer_chars >= self._chars_max + lookahead:
             buffered = self._take_buffer()

@@ -95,7 +95,7 @@ class MapRun:
             raise RuntimeError("hunter2 is refused")
         return [call.context.item, call.idempotency_key]
 
-    def _answer(self, action: str, name="", file="", text="", progress=None):
+    def _answer(self, action: str, name="", file="", text="", chars_max=None, progress=None):
         if action == "store":
             self.artifacts[name] = self.directory / file
         answers = {

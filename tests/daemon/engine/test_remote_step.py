@@ -303,3 +303,15 @@ def test_outputs_are_read_as_they_were_written(tmp_path: Path) -> None:
     ended.write(tmp_path / "output")
     read = dict(parse_key_values((tmp_path / "output").read_text()))
     assert read == {"state": "failed", "arm": "a=b<<c", "result": '"x"', "error": ended.error[:1000]}
+
+
+@pytest.mark.parametrize("step", ["{type: shell, run: 'cat line; exit 1'}", "{type: process, function: 'dump:dump'}"])
+def test_long_lines_and_errors_keep_secrets_whole_for_the_runner(tmp_path: Path, step: str) -> None:
+    secret = "^" + "7~" * 25 + "^"
+    job = Job(tmp_path, read_workflow_text(f"coterie: 1\nsteps:\n  dump: {step}", "dump.yml"))
+    (job.checkout / "line").write_text(f"{secret}," * 3000)
+    (job.checkout / "dump.py").write_text("def dump():\n    raise ValueError(open('line').read())")
+    outcome = job.run_in_process({**job.environment("dump", {}), "TOKEN": secret})
+    text = "\n".join((*outcome.lines, outcome.outputs["error"]))
+    assert text.count(secret) > 10
+    assert text.count("7~") == 25 * text.count(secret)

@@ -43,3 +43,25 @@ def test_secret_is_never_split_across_lines(parts: list[str], chars_max: int, re
     assert "".join(lines) == text.replace("\n", "")
     masked = "".join(masker.mask(line) for line in lines)
     assert "".join(letter for letter in masked if letter in "sct0k-") == "", lines
+
+
+SECRET = "QWERTYUIOPASDFGH"
+
+
+@pytest.mark.parametrize(
+    "printed", [SECRET * 20, "\x1b[0m\x1b[38;5;196m".join(SECRET), f"\x1b]8;;{SECRET}\x07", f"\x1b]{SECRET * 20}"]
+)
+def test_masking_does_not_depend_on_the_cut(printed: str) -> None:
+    masker = Masker([SECRET])
+    for offset in range(400):
+        data = ("." * offset + printed + "." * 500).encode()
+        lines = split([data[start : start + 7] for start in range(0, len(data), 7)], LineSplitter(400, masker))
+        assert "".join(lines).encode() == data
+        assert set(SECRET).isdisjoint("".join(map(masker.mask, lines))), offset
+
+
+def test_a_line_with_too_many_secrets_to_search_is_cut_between_them(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie.formats.masker.CANDIDATES_MAX", 20)
+    masker = Masker([SECRET])
+    lines = split([f"{SECRET},".encode() * 70], LineSplitter(1000, masker))
+    assert set(SECRET).isdisjoint("".join(map(masker.mask, lines)))

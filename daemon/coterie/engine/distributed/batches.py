@@ -66,7 +66,9 @@ def write_progress(output: Path, progress: BatchProgress) -> None:
 
 
 def _mask(text: str) -> str:
-    return str(ask_runner("mask", text=text[:MASKED_CHARS_MAX].encode(errors="backslashreplace").decode()))
+    """The runner shortens the text. It gets more than it keeps, so that it recognizes a secret at the cut."""
+    start = text[: 4 * MASKED_CHARS_MAX].encode(errors="backslashreplace").decode()
+    return str(ask_runner("mask", text=start, chars_max=MASKED_CHARS_MAX))
 
 
 async def _report_progress(journal: BatchJournal) -> None:

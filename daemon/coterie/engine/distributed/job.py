@@ -26,6 +26,7 @@ from coterie.engine.functions.archives import Archives, open_job_archives
 from coterie.engine.functions.values import to_plain_json_bytes
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
+from coterie.engine.text_cuts import CUTS
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import INLINE_OUTPUTS_BYTES_MAX, OUTPUT_CHARS_MAX, Status
 
@@ -41,6 +42,7 @@ RESULT_BYTES_MAX: Final = INLINE_OUTPUTS_BYTES_MAX - 2048
 ERROR_CHARS_MAX: Final = 1000
 SUCCESS_STATES: Final = frozenset({"completed", "skipped"})
 MS: Final = 1000
+_ADD_MASK: Final = "::add-mask::"
 
 
 @dataclass(frozen=True, slots=True)
@@ -250,7 +252,7 @@ class StepReport:
 
     def write(self, path: Path) -> None:
         outputs = {"state": self.state, "arm": self.arm, "result": self.result, **self.other_outputs}
-        outputs["error"] = self.error[:ERROR_CHARS_MAX]
+        outputs["error"] = CUTS.truncate(self.error, ERROR_CHARS_MAX)
         if self.value:
             outputs["value"] = self.value
         write_outputs(path, outputs)
@@ -276,6 +278,8 @@ class StepPrinter:
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
         """Print one line of a step's output."""
+        if text.startswith(_ADD_MASK):
+            CUTS.keep_whole(text.removeprefix(_ADD_MASK))
         self._write(self._add_prefix(step, text))
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:

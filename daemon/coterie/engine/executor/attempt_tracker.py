@@ -16,6 +16,7 @@ from coterie.engine.executor.state import (
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.journal.port import JournalNote, StepRow
 from coterie.engine.model import STEP_ENDED, Json
+from coterie.engine.text_cuts import CUTS
 
 REASON_CHARS_MAX: Final = 2000
 
@@ -134,8 +135,8 @@ class AttemptTracker:
         """Fail a running or ready step permanently."""
         tolerated = self._live.steps.spec(position).tolerated
         if not tolerated and not self.reason:
-            self.reason = f"{self._live.steps.id(position)}: {reason}"[:REASON_CHARS_MAX]
-        self._machine.mark_failed(position, reason[:REASON_CHARS_MAX], now_ms, tolerated=tolerated)
+            self.reason = CUTS.truncate(f"{self._live.steps.id(position)}: {reason}", REASON_CHARS_MAX)
+        self._machine.mark_failed(position, CUTS.truncate(reason, REASON_CHARS_MAX), now_ms, tolerated=tolerated)
 
     def _handle_expansion(self, running: RunningStep, items: list[Json], now_ms: int) -> None:
         self.expanded_maps[running.position] = running

@@ -11,6 +11,8 @@ HEADER_BYTES: Final = 8
 READ_BYTES: Final = 256 * 1024
 OVERHEAD_BYTES: Final = 1024 * 1024
 """The space allowed in a message in addition to the result, for error text and names."""
+ERROR_CHARS_MAX: Final = 64 * 1024
+"""A worker's cut can divide a secret. It keeps so much of an error that the engine's own cut removes that place."""
 
 
 def encode_body(message: dict[str, Any]) -> bytes:

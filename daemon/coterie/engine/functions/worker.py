@@ -208,4 +208,4 @@ async def _await_result(value: Any) -> Any:
 
 
 def _encode_failure(error: Exception) -> bytes:
-    return messages.encode_body({"failed": Classifier().classify(error).to_json()})
+    return messages.encode_body({"failed": Classifier().classify(error, chars_max=messages.ERROR_CHARS_MAX).to_json()})

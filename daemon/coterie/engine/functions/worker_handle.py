@@ -11,6 +11,7 @@ import anyio
 
 from coterie.actions.sandbox.spawner import Exit, LineSplitter, Process, SpawnedCommand, Spawner, Stream, SupervisorLost
 from coterie.engine.functions.messages import READ_BYTES, WorkerMessageReader, encode_body, encode_header
+from coterie.engine.text_cuts import CUTS
 
 START_S_MAX: Final = 30.0
 LAST_LINES_MAX: Final = 50
@@ -35,7 +36,7 @@ class WorkerProcess:
         self._socket: socket.socket | None = None
         self._process: Process | None = None
         self._reader = WorkerMessageReader()
-        self._lines = LineSplitter()
+        self._lines = LineSplitter(split_policy=CUTS)
         self._log: Callable[[str], None] | None = None
         self._recent_lines: deque[str] = deque(maxlen=LAST_LINES_MAX)
 
@@ -72,7 +73,7 @@ class WorkerProcess:
     @contextmanager
     def redirect_output(self, log: Callable[[str], None]) -> Generator[None]:
         """Send the worker's output to `log` within this context, and flush it on exit."""
-        self._lines = LineSplitter()
+        self._lines = LineSplitter(split_policy=CUTS)
         self._recent_lines.clear()
         self._log = log
         try:

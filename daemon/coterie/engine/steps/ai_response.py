@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from coterie.engine.failures import ErrorClass, StepFailed, ValidationFailure
 from coterie.engine.model import Json
+from coterie.engine.text_cuts import CUTS
 
 EVENT_CHARS_MAX: Final = 4 * 1024 * 1024
 DETAIL_CHARS_MAX: Final = 2000
@@ -104,7 +105,7 @@ class ChatCompletion:
 
 def build_malformed_error(problem: str, text: str) -> StepFailed:
     """Build the error for a malformed response. The error is retryable, since a proxy may have sent an error page."""
-    return StepFailed(f"the server's response {problem}", "server", detail=text[:DETAIL_CHARS_MAX])
+    return StepFailed(f"the server's response {problem}", "server", detail=CUTS.truncate(text, DETAIL_CHARS_MAX))
 
 
 async def read_completion(response: httpx.Response, chars_max: int) -> ChatCompletion:
@@ -174,7 +175,7 @@ def _apply_metadata(completion: ChatCompletion, document: JsonObject) -> JsonObj
 def _build_server_error(error: object) -> StepFailed:
     """Convert an error in the body of a 200 response to a failure."""
     details = _as_object(error)
-    message = str(details.get("message") or error)[:DETAIL_CHARS_MAX]
+    message = CUTS.truncate(str(details.get("message") or error), DETAIL_CHARS_MAX)
     code = details.get("code") or details.get("type")
     kind: ErrorClass = "temporary" if code in (429, "rate_limit_exceeded") else "server"
     if code in (400, "invalid_request_error", "context_length_exceeded"):

@@ -10,7 +10,7 @@ from pydantic_core import ErrorDetails
 
 from coterie.engine.model import Json
 from coterie.engine.templates import Path, has_template
-from coterie.formats.humanize import truncate
+from coterie.engine.text_cuts import CUTS
 
 SHOWN_CHARS_MAX: Final = 80
 """Maximum number of characters of an invalid value to show in a message."""
@@ -174,4 +174,4 @@ def _describe_value(value: Json) -> str:
     if isinstance(value, list | tuple):
         return "a list"
     text = "null" if value is None else "true" if value is True else "false" if value is False else repr(value)
-    return truncate(text, SHOWN_CHARS_MAX)
+    return CUTS.truncate(text, SHOWN_CHARS_MAX, "…")

@@ -15,7 +15,7 @@ from referencing.exceptions import Unresolvable
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.model import Json, canonical_json
 from coterie.engine.steps.config_problems import format_path
-from coterie.formats.humanize import truncate
+from coterie.engine.text_cuts import CUTS
 
 ERRORS_MAX: Final = 100
 SCHEMAS_MAX: Final = 64
@@ -28,7 +28,7 @@ def check_schema(schema: Json) -> str | None:
         Draft202012Validator.check_schema(schema)
     except SchemaError as error:
         location = format_path(tuple(error.absolute_path))
-        return f"{f'{location}: ' if location else ''}{truncate(error.message, MESSAGE_CHARS_MAX)}"
+        return f"{f'{location}: ' if location else ''}{CUTS.truncate(error.message, MESSAGE_CHARS_MAX, '…')}"
     return None
 
 
@@ -61,4 +61,7 @@ def _get_validator(text: bytes) -> Draft202012Validator:
 
 
 def _describe_error(error: SchemaViolation) -> dict[str, str]:
-    return {"path": format_path(tuple(error.absolute_path)), "message": truncate(error.message, MESSAGE_CHARS_MAX)}
+    return {
+        "path": format_path(tuple(error.absolute_path)),
+        "message": CUTS.truncate(error.message, MESSAGE_CHARS_MAX, "…"),
+    }

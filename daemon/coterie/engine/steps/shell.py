@@ -29,6 +29,7 @@ from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import ConfigurationFailure, ExitFailed, TemporaryFailure, ValidationFailure
 from coterie.engine.model import Json
 from coterie.engine.steps.executor import StepCall, StepExecutor
+from coterie.engine.text_cuts import CUTS
 
 RESULT_VARIABLE_BYTES_MAX: Final = 8 * 1024
 """Larger results are available only in the results file, because the kernel limits the size of the environment."""
@@ -154,7 +155,7 @@ class _ScriptOutput:
         if stream == 1:
             self._stdout.add(data)
         if stream not in self._splitters:
-            self._splitters[stream] = LineSplitter()
+            self._splitters[stream] = LineSplitter(split_policy=CUTS)
             self._last_lines[stream] = deque(maxlen=ERROR_LINES_MAX)
         for line in self._splitters[stream].feed(data):
             self._add_line(stream, line)

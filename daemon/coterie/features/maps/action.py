@@ -32,6 +32,8 @@ class _Request:
     file: Annotated[str, Field(pattern=r"^results-[0-9a-f]{32}$")] = ""
     """A name in the exchange directory. A path could lead to the daemon's own files."""
     text: str = ""
+    chars_max: Annotated[int, Field(gt=0)] | None = None
+    """About how much of `text` to keep."""
     progress: BoundedProgress | None = None
 
 
@@ -85,7 +87,10 @@ class _Server:
             case "fetch":
                 return await self._fetch(request.name)
             case "mask":
-                return self.call.masker.mask(request.text)
+                masker, text = self.call.masker, request.text
+                if request.chars_max and len(text) > request.chars_max:
+                    text = text[: masker.find_split(text, request.chars_max)]
+                return masker.mask(text)
             case "recover":
                 directory = generate_file_name("batch")
                 await self.read_state(self.call, self.job, f"{attempt.task}{BATCH_SUFFIX} ({request.name})", directory)

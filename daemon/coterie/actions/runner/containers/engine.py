@@ -32,6 +32,8 @@ from coterie.actions.sandbox.isolation.job_processes import (
     LimitExceeded,
     SupervisorLost,
 )
+from coterie.actions.sandbox.output_reader import OutputListener
+from coterie.formats.lines import SplitPolicy
 from coterie.system.packages import format_package_command
 
 EngineChoice = Literal["auto", "podman", "docker", "none"]
@@ -209,6 +211,8 @@ class EngineClient:
         self._directory = directory
         self._get_processes = get_processes
         self._numbers = count(1)
+        self.split_policy: SplitPolicy | None = None
+        """Keeps secrets whole in the long lines of builds and of containers' logs."""
 
     def with_engine(self, engine: Engine) -> "EngineClient":
         client = copy(self)
@@ -232,6 +236,8 @@ class EngineClient:
         """
         processes, argv = await self._get_processes(), (*self.engine.command, *arguments)
         command = JobCommand(argv, {**self.engine.build_environment(), **env}, Path("/"), send_signal)
+        if callable(listener):
+            listener = OutputListener(listener, split_policy=self.split_policy)
         return await processes.run(command, listener)
 
     async def run_checked(self, *arguments: str, env: Mapping[str, str] = NO_VARIABLES) -> str:

@@ -28,6 +28,7 @@ from coterie.actions.sandbox.processes.limits import suggest_memory_label
 from coterie.actions.sandbox.untrusted_files import open_directory, remove_tree
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.formats.humanize import format_binary_size
+from coterie.formats.lines import SplitPolicy
 from coterie_protocols.policy import describe_sandbox_gap
 from coterie_protocols.workflow.model import Json
 
@@ -73,6 +74,7 @@ class ContainerJobConfig:
     own_engine: "tuple[JobEngineService, JobImageStores] | None" = None
     engine_remedy: str = ""
     trace: JobTrace = field(default_factory=JobTrace)
+    split_policy: SplitPolicy | None = None
 
 
 class JobContainers:
@@ -140,6 +142,7 @@ class JobContainers:
             service, stores = setup.own_engine
             job_puller = ImagePuller(service.create_client(), setup.write, setup.uses_machine_logins)
             puller, stored, engine = job_puller, StoredImages(stores, job_puller, puller), job_puller.client.engine
+        client.split_policy = puller.client.split_policy = setup.split_policy
         rules = ContainerRules(
             engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
         )

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final, cast
 
 from coterie.actions.runner.jobs.hosted_tools import explain_missing_programs
-from coterie.actions.runner.output.command_escapes import BRACKET_ESCAPES, DATA_ESCAPES, PROPERTY_ESCAPES, unescape
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.output.matcher_file import BadMatcher, MatcherFile, read_matchers
 from coterie.actions.runner.output.problem_matchers import MatcherTooSlow, ProblemMatchers
@@ -19,6 +18,7 @@ from coterie.actions.runner.steps.environment_files import ENV_BLOCKED, FILE_BYT
 from coterie.actions.runner.steps.step_use import StepEffects
 from coterie.actions.sandbox.output_reader import OutputListener
 from coterie.actions.sandbox.untrusted_files import FILE_SYSTEM_ROOT
+from coterie.formats.command_escapes import BRACKET_ESCAPES, DATA_ESCAPES, PROPERTY_ESCAPES, unescape
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.scheduling.tasks.step_records import Level
 

@@ -13,12 +13,12 @@ from ahocorasick_rs import AhoCorasick
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coterie.actions.runner.output import masks
-from coterie.actions.runner.output.masks import COMPARED_CHARS_MAX, Masker
-from coterie.actions.runner.output.secret_encodings import iter_encodings
 from coterie.actions.runner.steps.conditions import decide_step
 from coterie.cli.render.terminal_text import flatten_line, strip_control_sequences
+from coterie.formats import masker as masks
 from coterie.formats.artifact_file import check_artifact_name
+from coterie.formats.masker import COMPARED_CHARS_MAX, Masker
+from coterie.formats.secret_encodings import iter_encodings
 from coterie_protocols.errors import UserError
 
 SECRET = "p&+q\"'s/<ü\\>=%?é k"

@@ -14,7 +14,7 @@ from itertools import chain
 from typing import Final, NamedTuple
 from urllib.parse import quote, quote_plus
 
-from coterie.actions.runner.output.command_escapes import COMMAND_ESCAPES, unescape
+from coterie.formats.command_escapes import COMMAND_ESCAPES, unescape
 
 POWERSHELL_CHARS_MIN: Final = 6
 QUOTED_CHARS_MIN: Final = 8
