@@ -20,8 +20,8 @@ def find_value_files(root: Path, explicit: Iterable[Path] = (), names: Iterable[
     """
     top = Path(os.path.realpath(root))
     directories = {"", *map(os.path.dirname, names)}
-    defaults = (os.path.join(root, directory, name) for directory in directories for name in DEFAULT_VALUE_FILES)
-    files = [Path(path) for path in (*defaults, *explicit) if os.path.isfile(path)]
+    defaults = (root.joinpath(directory, name) for directory in directories for name in DEFAULT_VALUE_FILES)
+    files = [path for path in (*defaults, *explicit) if os.path.isfile(path)]
     locations = [
         location
         for path in files
