@@ -14,7 +14,8 @@ from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.features.state.blocks import Block, TreeBuilder, iter_items_untrusted
 from coterie.features.state.named.client import NamedClient
 from coterie.features.state.named.holder import NAMED_STATE_SERVICE, Holder
-from coterie.features.state.named.keeper import Reader, TurnKeeper
+from coterie.features.state.named.keeper import TurnKeeper
+from coterie.features.state.named.lineage import Lineage
 from coterie.features.state.named.record import Writer
 from coterie.features.state.named.register import Register
 from coterie.features.state.named.service import NamedService
@@ -44,8 +45,9 @@ class NamedTeam:
         self.saves = saves
         """How often a job saves before its final save."""
         self.status = "success"
-        self.default_ref = "refs/heads/main"
+        self.default_branch = "main"
         self.clients: dict[str, NamedClient] = {}
+        self.upkeeps: dict[str, NamedUpkeep] = {}
         self.acknowledged: list[tuple] = [()]
         self.starts: list[tuple] = []
         self.messages: list[str] = []
@@ -77,7 +79,8 @@ class NamedTeam:
             holder = Holder(Register(peer.node), store, lambda: machine.name in self.leaving)
             streams.register(NAMED_STATE_SERVICE, holder.handle_stream)
             self.clients[machine.name] = NamedClient(holder, streams)
-            await NamedUpkeep(self.clients[machine.name]).run()
+            self.upkeeps[machine.name] = NamedUpkeep(self.clients[machine.name])
+            await self.upkeeps[machine.name].run()
 
     async def _work(self, task, _, attempt) -> TaskResult:
         client = self.clients[attempt.machine]
@@ -85,9 +88,8 @@ class NamedTeam:
         if run.specs[task.task].state:
             access = client.node.runs.get_state_access(run, ADDRESS.name)
             writer = Writer(task.run, task.claim, client.node.me, "job")
-            seed = Reader(client, ADDRESS.name, client.register.list_seeds(access.address, self.default_ref))
-            is_default = access.address.ref == self.default_ref
-            keeper = TurnKeeper(seed, access, writer, task.task, JobTrace(), is_default=is_default)
+            lineage = Lineage(client.register, access.address, self.default_branch)
+            keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace())
             await self._take_turn(keeper, task.claim)
         attempt.finished = True
         return TaskResult(self.status)

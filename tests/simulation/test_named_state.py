@@ -9,18 +9,19 @@ import trio
 
 from coterie.features.state.named import upkeep
 from coterie.features.state.named.holder import Holder
+from coterie.features.state.named.record import Record
 from coterie.features.state.named.survey import Survey
 from coterie.features.state.upkeep import INTERVAL_S
 from coterie_protocols.clock.ops import Rerun
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.clock.transitions import SYNCED_KEY, build_transition
-from coterie_protocols.errors import NotAllowed, TryLater, UserError
+from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.replica.history import pruning
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.scheduling.named_state import writer_queues
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.sync.messages import STATE_VERSION
+from coterie_protocols.sync.messages import COMMAND_VERSION, STATE_VERSION
 from simulation.faults import LoseTail, Partition
 from simulation.job_state import wait_until
 from simulation.named_state import ADDRESS, NamedTeam
@@ -257,7 +258,7 @@ def test_each_kind_of_run_has_its_space(simulate) -> None:
         assert main.address == replace(ADDRESS, topic="state/repository/id", ref="refs/heads/main")
         assert not main.restriction
         _, pull = await derive("a", facts=replace(FETCHED, provenance=replace(FETCHED.provenance, pull_request=7)))
-        assert pull.address.ref == "refs/pull/7/merge"
+        assert pull.address.ref == "refs/heads/main:pull/7"
         for flag in ("is_shadow", "is_fork"):
             _, other = await derive("a", facts=replace(FETCHED, provenance=replace(FETCHED.provenance, **{flag: True})))
             assert other.restriction
@@ -275,11 +276,141 @@ def test_each_kind_of_run_has_its_space(simulate) -> None:
     simulate(scene, members=(*MEMBERS, Member("guest", roles=("submit",))))
 
 
-def test_a_renamed_default_branch_continues(simulate) -> None:
+async def count_units(team: NamedTeam, ref: str, pull_request: int = 0) -> int:
+    """Run a job on a ref, and return how many units of work its state had at the start."""
+    team.acknowledged = [()]  # the team checks the history of one state at a time
+    ref = ref if ref.startswith("refs/") else f"refs/heads/{ref}"
+    provenance = replace(FETCHED.provenance, pull_request=pull_request)
+    await team.finish(await team.submit(facts=RunFacts(ref=ref, provenance=provenance)))
+    return len(team.starts[-1])
+
+
+def locate(branch: str):
+    return replace(ADDRESS, topic="state/repository/id", ref=f"refs/heads/{branch}")
+
+
+@pytest.fixture
+def set_default(monkeypatch):
+    def record(branch: str) -> None:
+        repository = Repository("id", "example.org/a/b", "added", "git", default_branch=branch)
+        monkeypatch.setattr(RepositoryQueries, "get", lambda *_: repository)
+
+    return record
+
+
+def test_a_run_with_the_authority_of_a_branch_gets_nothing_from_the_head(simulate) -> None:
     async def scene(team: NamedTeam) -> None:
-        for team.default_ref in ("refs/heads/master", "refs/heads/main", "refs/heads/trunk"):
-            await team.finish(await team.submit(facts=replace(FETCHED, ref=team.default_ref)))
-        assert list(map(len, team.starts)) == [0, 1, 2]
+        await count_units(team, "main")
+        for count in (1, 2, 3):
+            assert await count_units(team, "refs/pull/7/merge", 7) == count
+        for count in (1, 2):
+            assert await count_units(team, "main", 7) == count
+        assert await count_units(team, "main") == 1
+        node = team.get_node()
+        for run in node.runs.workflow_runs:
+            ref = node.runs.get_state_access(run, ADDRESS.name).address.ref
+            is_offered = node.capacity.offers(team.get_node("old").me, run.specs["job"].labels)
+            assert is_offered == (ref != "refs/heads/main:pull/7"), ref
+
+    simulate(scene, members=(*MEMBERS, Member("old", slots=0, version=COMMAND_VERSION - 1)))
+
+
+def test_a_new_default_branch_continues_whatever_has_run_in_between(simulate, set_default) -> None:
+    async def scene(team: NamedTeam) -> None:
+        await count_units(team, "main")
+        set_default("trunk")
+        assert await count_units(team, "main") == 1  # its plan still names main as the default, as a rerun's does
+        assert await count_units(team, "topic") == 2
+        team.status = "failure"
+        assert await count_units(team, "trunk") == 2
+        team.status = "success"
+        for count in (2, 3):
+            assert await count_units(team, "trunk") == count
+        set_default("next")
+        assert await count_units(team, "main") == 2
+        assert await count_units(team, "next") == 4
+        assert not any("already has a state" in message for message in team.messages)
+        set_default("topic")
+        assert await count_units(team, "topic") == 3
+        await team.wait_for_message("--ref refs/heads/next")
+
+    simulate(scene)
+
+
+async def rewrite_as_older_release(team: NamedTeam, address, **changes) -> None:
+    register = team.clients["founder"].register
+    base = await register.settle(address)
+    assert await register.replace(base, replace(base.record, default_ms=None, saved_by="", **changes))
+
+
+def test_an_older_release_does_not_hide_the_former_default_branch(simulate, set_default) -> None:
+    async def scene(team: NamedTeam) -> None:
+        await count_units(team, "main")
+        set_default("trunk")
+        await rewrite_as_older_release(team, locate("main"), was_default=False)
+        assert await count_units(team, "trunk") == 1
+
+    simulate(scene)
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_a_removal_starts_a_new_default_branch_over(simulate, set_default, has_run: bool) -> None:
+    async def scene(team: NamedTeam) -> None:
+        await count_units(team, "main")
+        set_default("trunk")
+        if has_run:
+            await count_units(team, "trunk")
+        await team.get_service().remove(locate("trunk"))
+        with pytest.raises(NotFound):
+            await team.get_service().remove(locate("trunk"))
+        assert await count_units(team, "main") == 1
+        assert await count_units(team, "topic") == 0
+        for team.status in ("failure", "success"):
+            assert await count_units(team, "trunk") == 0
+
+    simulate(scene)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_an_upload_outlasts_failed_jobs(simulate, is_older: bool) -> None:
+    async def scene(team: NamedTeam) -> None:
+        team.status = "failure"
+        await team.finish(await team.submit())
+        service = team.get_service()
+        await service.roll_back(ADDRESS, 1)  # this uploads a copy, as version 2
+        if is_older:
+            await rewrite_as_older_release(team, ADDRESS, last_success=None)
+        for _ in range(2):
+            await team.finish(await team.submit())
+        await check_copies(team)
+        await service.roll_back(ADDRESS, 2)
+        assert (await service.describe(ADDRESS)).versions[0].files == 1
+
+    simulate(scene, 1)
+
+
+def test_a_rollback_keeps_the_content_of_both_successes(simulate) -> None:
+    async def scene(team: NamedTeam) -> None:
+        for _ in range(2):
+            await team.finish(await team.submit())
+        for number in (2, 1):
+            await team.get_service().roll_back(ADDRESS, number)
+            assert {version.files for version in (await team.get_service().describe(ADDRESS)).versions} == {1, 2}
+
+    simulate(scene)
+
+
+def test_a_job_names_another_machine_that_has_saved_last(simulate) -> None:
+    async def scene(team: NamedTeam) -> None:
+        async def find_saver(submitter: str) -> str:
+            await team.finish(await team.submit(submitter, on="c"))
+            return team.messages[-1].partition("last saved by")[2].strip(" .")
+
+        assert [await find_saver(name) for name in "aabb"] == ["", "", "a", ""]
+        await team.get_service().roll_back(ADDRESS, 4)
+        assert await find_saver("b") == "founder"
+        await rewrite_as_older_release(team, ADDRESS)
+        assert await find_saver("a") == "b"
 
     simulate(scene)
 
@@ -310,7 +441,7 @@ def test_an_older_release_is_named(simulate) -> None:
     simulate(scene, members=(*MEMBERS, Member("old", version=STATE_VERSION - 1)))
 
 
-def test_only_the_state_of_a_deleted_branch_expires(simulate, monkeypatch) -> None:
+def test_only_the_states_of_deleted_branches_and_pull_requests_expire(simulate, monkeypatch) -> None:
     monkeypatch.setattr(upkeep, "DELETED_REF_DAYS", 100 / 86_400)
     repository = Repository("id", "example.org/a/b", "added", "git")
     monkeypatch.setattr(RepositoryQueries, "get", lambda *_: repository)
@@ -324,9 +455,26 @@ def test_only_the_state_of_a_deleted_branch_expires(simulate, monkeypatch) -> No
             await node.observe(
                 [build_transition(repository.cursor_topic, ref, None, cursors, node.me, node.now().wall_ms)]
             )
+        await count_units(team, "main", pull_request=7)
         await trio.sleep(50)
-        assert len(await team.get_service().describe_all()) == 2
+        assert len(await team.get_service().describe_all()) == 3
         await trio.sleep(100)
         assert [state.ref for state in await team.get_service().describe_all()] == ["refs/heads/main"]
+
+    simulate(scene)
+
+
+def test_a_deleted_default_branch_keeps_its_state_for_the_next(simulate, monkeypatch, set_default) -> None:
+    monkeypatch.setattr(upkeep, "DELETED_REF_DAYS", 0)
+
+    async def scene(team: NamedTeam) -> None:
+        await count_units(team, "main")
+        set_default("trunk")
+        node = team.get_node()
+        topic = node.coterie.repositories.get("id").cursor_topic
+        await node.observe([build_transition(topic, FETCHED.ref, None, {SYNCED_KEY: "0"}, node.me, node.now().wall_ms)])
+        await trio.sleep(3 * INTERVAL_S)
+        assert await count_units(team, "trunk") == 1
+        await wait_until(lambda: team.clients["founder"].register.read(locate("main")).record == Record())
 
     simulate(scene)

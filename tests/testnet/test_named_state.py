@@ -64,10 +64,10 @@ def test_twenty_concurrent_runs_count_to_twenty_and_the_commands_change_that(clu
 
 def test_a_failure_keeps_only_its_saves_and_a_refused_final_save_fails(cluster, tmp_path) -> None:
     founder = cluster.founder
-    for then in ("coterie state save; exit 1", "exit 1", "truncate -s 11G data/large"):
+    for then in ("coterie state save; exit 1", "exit 1", "mkdir -p data/$(seq -s / 100)"):
         run = founder.wait_until_finished(founder.submit(write_counter(tmp_path, "failing", then)), WAIT_S_MAX)
         assert run["status"] == "failure"
-    assert "the state was not saved: the state is larger" in run["jobs"][0]["reason"]
+    assert "the state was not saved: the state has more than" in run["jobs"][0]["reason"]
     assert read_count(founder, "failing", tmp_path / "a") == 1
 
 
@@ -128,6 +128,20 @@ def test_a_killed_writer_is_continued(cluster, tmp_path) -> None:
     writer.start().wait_until_ready()
     assert founder.wait_until_finished(run, WAIT_S_MAX)["status"] == "success"
     assert read_count(founder, "killed", tmp_path / "a") == 2
+
+
+def test_store_verify_replaces_a_damaged_state(cluster, tmp_path) -> None:
+    (tmp_path / "count").write_text("123456789123")
+    founder = cluster.founder
+    directory = founder.data_dir / "named-state"
+    succeed(founder, "state", "upload", "damaged", tmp_path)
+    [file] = (file for file in directory.glob("*.db") if b"123456789123" in file.read_bytes())
+    with file.open("r+b") as stream:
+        stream.seek(stream.read().index(b"123456789123"))
+        stream.write(b"0")
+    founder.run_command("store", "verify")  # it reports the damage unless repair is faster
+    assert re.search(r"\d+ states?, all intact", succeed(founder, "store", "verify"))
+    assert read_count(founder, "damaged", tmp_path / "a") == 123456789123
 
 
 def test_a_removal_warns_if_it_may_lose_the_current_version(cluster, tmp_path) -> None:

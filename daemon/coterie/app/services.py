@@ -391,4 +391,5 @@ def _build_service(
         uploads=components.uploads,
         get_dashboard_address=lambda: extensions.get_dashboard_address(),
         map_summaries=extensions.map_summaries,
+        state_stores=extensions.stores,
     )

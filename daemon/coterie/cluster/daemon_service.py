@@ -20,6 +20,7 @@ from coterie.cluster.members.invitations import InvitationTerms, make_invitation
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.cluster.retention.views import KeptRunView
 from coterie.cluster.runs.approvals import EnvironmentService, decide_approvals, find_runs_awaiting_approval
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
@@ -109,6 +110,7 @@ class DaemonService:
     """
     get_dashboard_address: Callable[[], str] = lambda: ""
     map_summaries: Sequence[MapSummary] = ()
+    state_stores: Sequence[FeatureStore] = ()
     uploads: UploadProgress = field(default_factory=UploadProgress)
     running_version: str = field(default_factory=lambda: version("coterie"))
     """Read at startup, because an upgrade changes the installed version while the daemon runs."""
@@ -419,10 +421,19 @@ class DaemonService:
         return make_invitation(key, self._replica, terms, contacts, invitee, required)
 
     async def verify(self) -> VerifyView:
-        """Verify every stored event and blob, and compare the state digests."""
+        """Verify every stored event, blob and state, and compare the state digests."""
         count, damaged = await verify_blobs(self.blobs, self.blob_fetcher)
         view = await verify(self.peer.replica, self.store)
-        return replace(view, problems=view.problems + damaged, blobs=count, damaged_blobs=len(damaged))
+        states = [await store.verify() for store in self.state_stores]
+        damaged_states = [problem for result in states for problem in result.problems]
+        return replace(
+            view,
+            problems=(*view.problems, *damaged, *damaged_states),
+            blobs=count,
+            damaged_blobs=len(damaged),
+            states=sum(result.count for result in states),
+            damaged_states=len(damaged_states),
+        )
 
     def render_metrics(self) -> bytes:
         """Return the daemon's metrics in the Prometheus text format."""

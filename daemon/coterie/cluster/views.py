@@ -436,7 +436,7 @@ class StatusView:
 
 @dataclass(frozen=True, slots=True)
 class VerifyView:
-    """The result of verifying the stored events and blobs. `problems` is empty if verification succeeded."""
+    """The result of verifying the stored events, blobs and states. `problems` is empty if verification succeeded."""
 
     events: int
     live_digest: str
@@ -444,6 +444,8 @@ class VerifyView:
     problems: tuple[str, ...]
     blobs: int = 0
     damaged_blobs: int = 0
+    states: int = 0
+    damaged_states: int = 0
     schema: Literal["coterie.verify/1"] = "coterie.verify/1"
 
 

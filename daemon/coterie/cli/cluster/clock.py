@@ -99,9 +99,9 @@ def store() -> None:
 @daemon_options
 @click.pass_context
 def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
-    """Verify every stored event and blob, rebuild the derived state, and compare digests.
+    """Verify every stored event, blob and job state, rebuild the derived state, and compare digests.
 
-    A damaged blob is deleted, and fetched again if another machine has it. Exits with 1 if a problem is found.
+    A damaged blob or state is deleted, and fetched again if another machine has it. Exits with 1 if a problem is found.
     """
     document: VerifyDocument = get_client(socket).post("/v1/store/verify", timeout_s=VERIFY_TIMEOUT_S)
     problems: list[str] = document["problems"]
@@ -112,13 +112,16 @@ def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
         print_text(f"{colorize('✓', 'green')} {events}, all valid; digest {shorten_digest(document['rebuilt_digest'])}")
         if blobs := document.get("blobs"):  # older daemons do not verify blobs
             print_text(f"{colorize('✓', 'green')} {format_count(blobs, 'blob')}, all intact")
+        if states := document.get("states"):
+            print_text(f"{colorize('✓', 'green')} {format_count(states, 'state')}, all intact")
     else:
         for problem in problems:
             print_text(f"{colorize('✗', 'red')} {problem}")
-        hint = (
-            "stop the daemon and restore coterie.db, or rejoin and sync from other machines"
-            if len(problems) > document.get("damaged_blobs", 0)
-            else "check the disk with `dmesg`; to recreate a deleted blob, submit or rerun its workflow"
-        )
+        damaged_blobs = document.get("damaged_blobs", 0)
+        hint = "check the disk with `dmesg`"
+        if len(problems) > damaged_blobs + document.get("damaged_states", 0):
+            hint = "stop the daemon and restore coterie.db, or rejoin and sync from other machines"
+        elif damaged_blobs:
+            hint += "; to recreate a deleted blob, submit or rerun its workflow"
         print_message(f"{colorize('hint:', 'cyan')} {hint}")
     context.exit(EXIT_DAMAGED if problems else 0)

@@ -6,8 +6,9 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.authority.approval import split_approvers
+from coterie_protocols.scheduling.authority.ref_scopes import has_branch_authority
 from coterie_protocols.scheduling.images import IMAGES_TOPIC, read_image_record
-from coterie_protocols.sync.messages import IMAGES_VERSION, STATE_VERSION
+from coterie_protocols.sync.messages import COMMAND_VERSION, IMAGES_VERSION, STATE_VERSION
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.planning.job_images import pin_images
 from coterie_protocols.workflow.planning.state_jobs import mentions_state
@@ -33,9 +34,20 @@ def declare_state(submission: Submission, replica: ReplicaQueries) -> Submission
         return submission
     if has_named_state(submission.plan):  # a called job is refused in its step
         replica.members.require_named_state()
-    if names := _name_older_approvers(submission, replica, STATE_VERSION):
+    submission = replace(submission, options=replace(submission.options, has_state=True))
+    require_state_approvers(submission, replica)
+    return submission
+
+
+def require_state_approvers(submission: Submission, replica: ReplicaQueries) -> None:
+    """Raise UserError if a release that would mishandle a run's state could approve one of its jobs."""
+    if not submission.options.has_state:
+        return
+    version = STATE_VERSION
+    if has_branch_authority(submission.git.ref, submission.git.provenance):
+        version = COMMAND_VERSION
+    if names := _name_older_approvers(submission, replica, version):
         raise UserError(f"the run saves state, but these approvers have an older release: {names}", "upgrade them")
-    return replace(submission, options=replace(submission.options, has_state=True))
 
 
 def _name_older_approvers(submission: Submission, replica: ReplicaQueries, version: int) -> str:

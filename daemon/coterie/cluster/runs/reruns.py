@@ -15,6 +15,7 @@ from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_
 from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.lineage import has_foreign_files, has_same_files
+from coterie.cluster.runs.release_needs import require_state_approvers
 from coterie.cluster.runs.rerun_approvals import renew_approvers
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
@@ -131,6 +132,7 @@ class RerunPlanner:
             shared = self.submitter.select_shared_rules(submission)
             repeated_tasks = self.replica.runs.select_tasks_to_rerun(run, rerun)
             op, submission = renew_approvers(op, submission, shared, run, repeated_tasks)
+            require_state_approvers(submission, self.replica)
         if not request.pause_s or self._is_own_submission(run):
             secrets = self._reseal_secrets(original, author, request, is_foreign)
             submission = replace(submission, secrets=secrets, shared_secrets=_list_shared_secrets(original, request))

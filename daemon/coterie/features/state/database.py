@@ -7,8 +7,9 @@ costs only what changed.
 
 import sqlite3
 import threading
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -32,7 +33,14 @@ COMMIT;
 
 
 class DamagedState(UserError):
-    """A stored state is unusable. Its file is deleted when it is closed."""
+    """A stored state is unusable. Its file loses the damaged saves when it is closed."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoredSave:
+    key: str
+    root: bytes
+    record: bytes
 
 
 class StateDatabase:
@@ -57,7 +65,8 @@ class StateDatabase:
                 yield self._connection or self._connect()
             except sqlite3.DatabaseError as error:
                 self._disconnect()  # this rolls back, so that no block remains without its content
-                if isinstance(error, sqlite3.OperationalError):
+                has_bad_schema = getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_ERROR
+                if isinstance(error, sqlite3.OperationalError) and not has_bad_schema:
                     raise DiskFailed(f"cannot store the job's state: {error}", DISK_FULL_HINT) from None
                 raise self._mark_damaged(str(error)) from None
 
@@ -89,9 +98,9 @@ class StateDatabase:
 
     def get(self, digest: bytes) -> Block:
         with self._use() as connection:
-            query = "SELECT encoded FROM blocks JOIN contents USING (id) WHERE digest = ?"
+            query = "SELECT CAST(encoded AS BLOB) FROM blocks JOIN contents USING (id) WHERE digest = ?"
             row = connection.execute(query, (digest,)).fetchone()
-        if row is None or compute_digest(row[0]) != digest:
+        if row is None or compute_digest(row[0] or b"") != digest:
             raise self._mark_damaged("a block is missing or has changed")
         return decode_block_untrusted(row[0])
 
@@ -127,6 +136,14 @@ class StateDatabase:
         with self._use() as connection:
             return [record for (record,) in connection.execute("SELECT record FROM saves")]
 
+    def require_saves(self, saves: Iterable[StoredSave]) -> None:
+        """Raise DamagedState unless the file lists these saves. This does not read their blocks."""
+        with self._use() as connection:
+            for save in saves:
+                query = "SELECT 1 FROM saves WHERE run = ? AND root = ? AND record = ?"
+                if connection.execute(query, (save.key, save.root, save.record)).fetchone() is None:
+                    raise self._mark_damaged("a save is missing or has changed")
+
     def replace_save(self, run: str, root: bytes, record: bytes) -> None:
         """Replace a run's save atomically and durably."""
         with self._use() as connection:
@@ -145,18 +162,55 @@ class StateDatabase:
         with self._use() as connection:
             connection.commit()
 
-    def close(self) -> None:
-        """Free all that belongs to no save. Nobody may be using the database, but it can be used again afterward."""
-        is_empty = False
+    def close(self, saves: Sequence[StoredSave] = ()) -> list[StoredSave]:
+        """Free all that belongs to no save. Nobody may be using the database, but it can be used again afterward.
+
+        A damaged file keeps only those of `saves` that are intact. Return the others.
+        """
         try:
             if self._connection is not None and not self.is_damaged:
-                is_empty = not self.list_records()
-                if not is_empty:
-                    self._free_unused()
-        finally:
-            if is_empty or self.is_damaged:
+                if not self.list_records():
+                    self.delete()
+                    return list(saves)
+                self._free_unused()
+        except DamagedState:
+            if not saves:
                 self.delete()
+                raise
+        finally:
             self._disconnect()
+        return self._rebuild(saves) if self.is_damaged else []
+
+    def _rebuild(self, saves: Sequence[StoredSave]) -> list[StoredSave]:
+        """Copy the intact saves to a new file, because damage can also be in SQLite's own pages. Return the others."""
+        rebuilt = StateDatabase(self.path.with_suffix(".new"))
+        rebuilt.delete()  # a crash may have left it
+        damaged: list[StoredSave] = []
+        try:
+            for save in saves:
+                try:
+                    rebuilt._copy_tree(self, save.root)
+                    rebuilt.replace_save(save.key, save.root, save.record)
+                except DamagedState:
+                    damaged.append(save)
+            rebuilt.close()
+            self._disconnect()
+            if len(damaged) == len(saves):
+                self.delete()
+            else:
+                rebuilt.path.replace(self.path)
+        finally:
+            rebuilt.delete()
+            self._disconnect()
+        self.is_damaged = False
+        return damaged
+
+    def _copy_tree(self, source: "StateDatabase", root: bytes) -> None:
+        if self.select_missing([root]):
+            block = source.get(root)
+            for link in block.links:
+                self._copy_tree(source, link)
+            self.put(block)
 
     def delete(self) -> None:
         """Delete the file, which also works on a full disk."""

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Annotated, Final, Literal
 
 import structlog
@@ -15,11 +16,13 @@ from coterie.features.state.store import StateStore, Superseded
 from coterie.features.state.transfer import (
     CHANNEL_FAILURES,
     PROBLEM_CHARS_MAX,
+    WORK_S_MAX,
     Channel,
     TreeReceiver,
     open_channel,
     send_tree,
 )
+from coterie.features.state.verification import OlderHolders, read_remote_tree, to_age
 from coterie.formats.humanize import format_binary_size, truncate_to_line
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
@@ -42,6 +45,7 @@ class _Request:
     action: Literal["list", "fetch", "store"]
     slots: Annotated[tuple[Slot, ...], Field(max_length=SLOTS_MAX)] = ()
     save: Save | None = None
+    verified_within_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +53,7 @@ class Answer:
     saves: Annotated[tuple[Save, ...], Field(max_length=SLOTS_MAX)] = ()
     is_leaving: bool = False
     problem: str = ""
+    is_verified: bool = False
 
     def get(self, slot: Slot) -> Save | None:
         return next((save for save in self.saves if save.slot == slot), None)
@@ -78,6 +83,7 @@ class StateClient:
     node: Node
     streams: MemberStreams
     store: StateStore
+    _older: OlderHolders = field(default_factory=OlderHolders)
 
     def list_members(self) -> list[PeerId]:
         """Return the other members whose release can hold saves."""
@@ -88,29 +94,44 @@ class StateClient:
         online = filter(self.node.members.is_online, self.list_members())
         return [peer for peer in online if accepts_copies(self.node, peer)]
 
-    async def survey(self, slots: Sequence[Slot]) -> dict[PeerId, Answer]:
-        """Ask the online members for their saves. Those that do not answer are left out."""
+    async def survey(self, slots: Sequence[Slot], since: float | None = None) -> dict[PeerId, Answer]:
+        """Ask the online members for their saves. Those that do not answer are left out.
+
+        With `since`, an answer has only saves that were verified after that time.
+        """
         answers: dict[PeerId, Answer] = {}
 
         async def ask(member: PeerId) -> None:
             try:
-                async with self._connect(member, _Request("list", tuple(slots))) as channel:
-                    answers[member] = await _receive_answer(channel)
+                async with self._connect(member, _Request("list", tuple(slots), None, to_age(since))) as channel:
+                    answer = await _receive_answer(channel)
+                if since is not None and not answer.is_verified:
+                    for slot in filter(answer.get, slots):
+                        await self._older.verify(member, slot, since, partial(self._read_copy, member, slot))
+                answers[member] = answer
             except Unreachable as error:
                 log.debug("cannot list saves", peer=member, reason=str(error))
 
-        with trio.move_on_after(LIST_S_MAX):
+        with trio.move_on_after(LIST_S_MAX if since is None else WORK_S_MAX):
             async with trio.open_nursery() as nursery:
                 for member in filter(self.node.members.is_online, self.list_members()):
                     nursery.start_soon(ask, member)
         return answers
 
+    async def _read_copy(self, member: PeerId, slot: Slot) -> None:
+        async with self._connect(member, _Request("fetch", (slot,))) as channel:
+            await read_remote_tree(channel, (await self._receive_save(channel, slot)).root)
+
+    async def _receive_save(self, channel: Channel, slot: Slot) -> Save:
+        save = (await _receive_answer(channel)).get(slot)
+        if save is None or rank_save(self.node, save) == INVALID:
+            raise Unreachable("it has no valid save")
+        return save
+
     async def fetch(self, member: PeerId, slot: Slot) -> None:
         """Store a member's save of a slot. Raise Unreachable, or UserError if this machine cannot store it."""
         async with self.store.open(slot) as database, self._connect(member, _Request("fetch", (slot,))) as channel:
-            save = (await _receive_answer(channel)).get(slot)
-            if save is None or rank_save(self.node, save) == INVALID:
-                raise Unreachable("it has no valid save")
+            save = await self._receive_save(channel, slot)
             await TreeReceiver(channel, database).receive(save.root)
             await self.store.add(save)
 
@@ -150,7 +171,7 @@ class StateClient:
 
 
 async def _receive_answer(channel: Channel) -> Answer:
-    answer = _ANSWER.validate_json(await channel.receive(MESSAGE_BYTES_MAX))
+    answer = _ANSWER.validate_json(await channel.receive_after_work(MESSAGE_BYTES_MAX))
     if answer.problem:
         raise Unreachable(truncate_to_line(answer.problem, PROBLEM_CHARS_MAX))
     return answer
@@ -167,6 +188,10 @@ class StateServer:
         channel = Channel(stream)
         try:
             match _REQUEST.validate_json(await channel.receive(MESSAGE_BYTES_MAX)):
+                case _Request("list", slots, verified_within_s=float() as age_s):
+                    verify = partial(self.store.list_verified, slots, trio.current_time() - age_s)
+                    saves = tuple(await channel.keep_alive(verify))
+                    await channel.send(_ANSWER.dump_json(Answer(saves, self.is_leaving(), is_verified=True)))
                 case _Request("list", slots):
                     await self._list(channel, slots)
                 case _Request("fetch", [slot]):

@@ -1,12 +1,14 @@
 """The saves on this machine, both of its own jobs and as a holder for others."""
 
+from collections.abc import Iterable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Final
 
+import structlog
 import trio
 
-from coterie.features.state.database import StateDatabase
+from coterie.features.state.database import StateDatabase, StoredSave
 from coterie.features.state.files import StateFiles
 from coterie.features.state.saves import INVALID, SAVE, Save, Slot, rank_save
 from coterie.node.transfer.disk_quotas import DiskQuotas
@@ -15,6 +17,8 @@ from coterie_protocols.names import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 
 STATE_DIR: Final = "job-state"
+
+log = structlog.get_logger(__name__)
 
 
 class Superseded(UserError):
@@ -29,8 +33,13 @@ class StateStore:
 
     def __init__(self, data_dir: Path, replica: ReplicaQueries, quotas: DiskQuotas) -> None:
         self.directory = data_dir / STATE_DIR
-        self.files = StateFiles(self.directory, quotas, self._has_saves, self._forget)
-        self.saves = {save.slot: save for save in self.files.read_records(SAVE)}
+        self.files = StateFiles(self.directory, quotas, self._list_saves, self._drop)
+        self.saves: dict[Slot, Save] = {}
+        self.dropped: list[Save] = []
+        """The saves that were found damaged."""
+        self._slots: dict[str, dict[str, Slot]] = {}  # by file and run
+        for save in self.files.read_records(SAVE):
+            self._remember(save)
         self._replica = replica
 
     def is_in_use(self, slot: Slot) -> bool:
@@ -39,11 +48,35 @@ class StateStore:
     def open(self, slot: Slot) -> AbstractAsyncContextManager[StateDatabase]:
         return self.files.open(slot.file_name, self._find_account(slot))
 
-    def _has_saves(self, name: str) -> bool:
-        return any(slot.file_name == name for slot in reversed(self.saves))
+    async def verify(self, save: Save, since: float) -> None:
+        await self.files.verify(save.slot.file_name, self._find_account(save.slot), since)
 
-    def _forget(self, name: str) -> None:
-        self.saves = {slot: save for slot, save in self.saves.items() if slot.file_name != name}
+    async def list_verified(self, slots: Iterable[Slot], since: float) -> list[Save]:
+        verified: list[Slot] = []
+        for save in filter(None, map(self.saves.get, slots)):
+            try:
+                await self.verify(save, since)
+                verified.append(save.slot)
+            except UserError as error:
+                log.warning("cannot verify a save", run=save.slot.run, task=save.slot.task, reason=error.message)
+        return [self.saves[slot] for slot in verified if slot in self.saves]
+
+    def _list_saves(self, name: str) -> list[StoredSave]:
+        saves = (self.saves[slot] for slot in self._slots.get(name, {}).values())
+        return [StoredSave(save.slot.run, bytes.fromhex(save.root), SAVE.dump_json(save)) for save in saves]
+
+    def _remember(self, save: Save) -> None:
+        self.saves[save.slot] = save
+        self._slots.setdefault(save.slot.file_name, {})[save.slot.run] = save.slot
+
+    def _forget(self, name: str, run: str) -> Save:
+        slot = self._slots[name].pop(run)
+        if not self._slots[name]:
+            del self._slots[name]
+        return self.saves.pop(slot)
+
+    def _drop(self, name: str, run: str) -> None:
+        self.dropped.append(self._forget(name, run))
 
     async def add(self, save: Save) -> None:
         """Store a save whose blocks are in its open database. Raise Superseded if a newer one is there."""
@@ -53,7 +86,7 @@ class StateStore:
             if self.saves.get(save.slot) != save:
                 root = bytes.fromhex(save.root)
                 await trio.to_thread.run_sync(file.database.replace_save, save.slot.run, root, SAVE.dump_json(save))
-                self.saves[save.slot] = save
+                self._remember(save)
 
     def require_newest(self, save: Save) -> None:
         rank = rank_save(self._replica, save)
@@ -64,7 +97,8 @@ class StateStore:
         """Free a save, unless it has been replaced. May raise UserError."""
         async with self.open(save.slot) as database, self.files.in_use[save.slot.file_name].lock:
             if self.saves.get(save.slot) == save:
-                del self.saves[save.slot]  # first, so that a full disk cannot prevent the deletion of the file
+                # The index comes first, so that a full disk cannot prevent the deletion of the file.
+                self._forget(save.slot.file_name, save.slot.run)
                 await trio.to_thread.run_sync(database.remove_save, save.slot.run)
 
     def _find_account(self, slot: Slot) -> PeerId | None:

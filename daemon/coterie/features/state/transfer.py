@@ -1,8 +1,8 @@
 """Sends a tree of blocks over a stream. The receiver descends from the root, and asks only for what it lacks."""
 
-from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import asynccontextmanager
-from typing import Final
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final, TypeVar
 
 import trio
 from pydantic import ValidationError
@@ -24,6 +24,8 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import PeerId
 
 STALL_S_MAX: Final = 20.0
+WORK_S_MAX: Final = 600.0
+KEEPALIVE_S: Final = 2.0
 BATCH_BLOCKS_MAX: Final = 256
 TRANSFER_BYTES_MAX: Final = 2 * STATE_BYTES_MAX
 FLUSH_BYTES: Final = 64 * 1024**2
@@ -33,6 +35,8 @@ CHANNEL_FAILURES: Final = (trio.TooSlowError, trio.BrokenResourceError, BadMessa
 _LENGTH_BYTES: Final = 4
 _WRITE_BYTES: Final = 64 * 1024
 
+T = TypeVar("T")
+
 
 class Channel:
     """Frames with a length prefix. The methods raise BadMessage, trio.TooSlowError or trio.BrokenResourceError."""
@@ -40,6 +44,8 @@ class Channel:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._received = bytearray()
+        self.received_bytes = 0
+        """The size of the requested blocks."""
 
     async def send(self, *frames: bytes) -> None:
         data = b"".join(part for frame in frames for part in (len(frame).to_bytes(_LENGTH_BYTES), frame))
@@ -52,6 +58,48 @@ class Channel:
         if size > bytes_max:
             raise BadMessage("a frame is too long")
         return await self._read(size)
+
+    async def keep_alive(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Send empty frames during long work, so that the other side can tell it from a stall.
+
+        The work is finished even if the other side gives up, so that its next request finds it done. It must not fail.
+        """
+        finished = trio.Event()
+
+        async def send_frames() -> None:
+            with suppress(*CHANNEL_FAILURES):  # the answer fails in the same way
+                while True:
+                    with trio.move_on_after(KEEPALIVE_S):
+                        await finished.wait()
+                        return
+                    await self.send(b"")
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(send_frames)
+            result = await work()
+            finished.set()
+        return result
+
+    async def receive_after_work(self, bytes_max: int) -> bytes:
+        """Return the first frame after those of `keep_alive`."""
+        frame = b""
+        with trio.fail_after(WORK_S_MAX):
+            while not frame:
+                frame = await self.receive(bytes_max)
+        return frame
+
+    async def request_blocks(self, digests: Sequence[bytes]) -> list[Block]:
+        await self.send(b"".join(digests))
+        blocks: list[Block] = []
+        for digest in digests:
+            encoded = await self.receive(BLOCK_BYTES_MAX)
+            if compute_digest(encoded) != digest:
+                raise BadMessage("a block does not match its digest")
+            self.received_bytes += len(encoded)
+            if self.received_bytes > TRANSFER_BYTES_MAX:
+                raise BadMessage("the tree is too large")
+            blocks.append(decode_block_untrusted(encoded))
+        return blocks
 
     async def _read(self, size: int) -> bytes:
         while len(self._received) < size:
@@ -101,7 +149,6 @@ class TreeReceiver:
     def __init__(self, channel: Channel, database: StateDatabase) -> None:
         self._channel = channel
         self._database = database
-        self._size = 0
         self._flushed = 0
 
     async def receive(self, root: str) -> None:
@@ -111,25 +158,16 @@ class TreeReceiver:
     async def _complete(self, digests: Iterable[bytes], depth: int) -> None:
         missing = await trio.to_thread.run_sync(self._database.select_missing, digests)
         for start in range(0, len(missing), BATCH_BLOCKS_MAX):
-            if depth > DEPTH_MAX or self._size > TRANSFER_BYTES_MAX:
+            if depth > DEPTH_MAX:
                 raise BadMessage("the tree is too large")
-            batch = missing[start : start + BATCH_BLOCKS_MAX]
-            await self._channel.send(b"".join(batch))
-            blocks = [await self._receive_block(digest) for digest in batch]
+            blocks = await self._channel.request_blocks(missing[start : start + BATCH_BLOCKS_MAX])
             if links := [link for block in blocks for link in block.links]:
                 await self._complete(links, depth + 1)
             await trio.to_thread.run_sync(self._store, blocks)
 
-    async def _receive_block(self, digest: bytes) -> Block:
-        encoded = await self._channel.receive(BLOCK_BYTES_MAX)
-        if compute_digest(encoded) != digest:
-            raise BadMessage("a block does not match its digest")
-        self._size += len(encoded)
-        return decode_block_untrusted(encoded)
-
     def _store(self, blocks: Iterable[Block]) -> None:
         for block in blocks:
             self._database.put(block)
-        if self._size - self._flushed >= FLUSH_BYTES:
+        if self._channel.received_bytes - self._flushed >= FLUSH_BYTES:
             self._database.flush()
-            self._flushed = self._size
+            self._flushed = self._channel.received_bytes

@@ -11,11 +11,14 @@ import structlog
 import trio
 
 from coterie.cluster.repair.repairer import AWAY_S_MAX, ROUND_INTERVAL_S
+from coterie.cluster.retention.feature_stores import Verification
 from coterie.features.state.exchange import SLOTS_MAX, Answer, StateClient
 from coterie.features.state.retention import StateRetention
 from coterie.features.state.saves import INVALID, Save, rank_save
+from coterie.features.state.verification import VERIFIED_S_MAX, Replacer
+from coterie.node.ports.network import Unreachable
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import PeerId
+from coterie_protocols.names import RUN_CHARS_SHOWN, PeerId
 
 INTERVAL_S: Final = 10.0
 
@@ -31,6 +34,10 @@ class _Check:
     receivers: frozenset[PeerId]
 
 
+def _describe(save: Save) -> str:
+    return f"the state of {save.slot.task} in run {save.slot.run[:RUN_CHARS_SHOWN]}"
+
+
 class StateUpkeep:
     """Implements `FeatureStore`."""
 
@@ -40,6 +47,7 @@ class StateUpkeep:
         self._store = client.store
         self._retention = retention
         self._checks: dict[Save, _Check] = {}
+        self._replacer = Replacer(self._store.dropped, self._is_missed, self._fetch_again, _describe)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -47,7 +55,8 @@ class StateUpkeep:
             await trio.sleep(INTERVAL_S)
             try:
                 await self._retention.free(0, dry_run=False)
-                await self._repair(self._list_due())
+                await self._repair(self._list_due(), trio.current_time() - VERIFIED_S_MAX)
+                await self._replacer.replace_due()
             except UserError as error:
                 log.warning("cannot free the state of jobs", reason=error.message, remedy=error.hint)
 
@@ -55,8 +64,28 @@ class StateUpkeep:
         return [save.size for save in await self._find_single(list(self._store.saves.values()))]
 
     async def hand_over(self) -> list[int]:
-        await self._repair(list(self._store.saves.values()))
-        return await self.list_single()
+        since = trio.current_time()
+        await self._repair(list(self._store.saves.values()), since)
+        return [save.size for save in await self._find_single(list(self._store.saves.values()), since)]
+
+    async def verify(self) -> Verification:
+        saves = list(self._store.saves.values())
+        return Verification(len(saves), await self._replacer.verify(saves, self._store.verify))
+
+    def _is_missed(self, save: Save) -> bool:
+        is_superseded = rank_save(self._node, self._store.saves.get(save.slot)) > rank_save(self._node, save)
+        return not is_superseded and self._retention.would_keep(save)
+
+    async def _fetch_again(self, save: Save) -> None:
+        problem = "no reachable machine has a copy"
+        for member, answer in (await self._client.survey([save.slot])).items():
+            if rank_save(self._node, answer.get(save.slot)) >= rank_save(self._node, save):
+                try:
+                    await self._client.fetch(member, save.slot)
+                    return
+                except Unreachable as error:
+                    problem = f"cannot fetch it from {self._node.members.get_name(member)}: {error}"
+        raise UserError(problem, "without a copy, the job's next attempt starts over")
 
     async def free(self, target_bytes: int, *, dry_run: bool) -> list[int]:
         return await self._retention.free(target_bytes, dry_run=dry_run)
@@ -75,14 +104,16 @@ class StateUpkeep:
             return check.receivers.issuperset(self._client.list_receivers())
         return check.holder in self._node.members
 
-    async def _repair(self, saves: Sequence[Save]) -> None:
-        for save, outdated in (await self._find_single(saves)).items():
+    async def _repair(self, saves: Sequence[Save], since: float) -> None:
+        for save, outdated in (await self._find_single(saves, since)).items():
             try:
-                self._record_check(save, (await self._client.copy(save, outdated)).holder)
+                copy = await self._client.copy(save, outdated)
+                if copy.holder is None:  # a new copy counts only after the next survey has verified it
+                    self._record_check(save, None)
             except UserError as error:
                 log.info("cannot copy a save", run=save.slot.run, task=save.slot.task, reason=error.message)
 
-    async def _find_single(self, saves: Sequence[Save]) -> dict[Save, list[PeerId]]:
+    async def _find_single(self, saves: Sequence[Save], since: float | None = None) -> dict[Save, list[PeerId]]:
         """Free what is no longer needed. Return the saves that need a copy, with the members that have older ones."""
         needed: list[Save] = []
         for save in saves:
@@ -93,7 +124,7 @@ class StateUpkeep:
         single: dict[Save, list[PeerId]] = {}
         for start in range(0, len(needed), SLOTS_MAX):
             batch = needed[start : start + SLOTS_MAX]
-            answers = await self._client.survey([save.slot for save in batch])
+            answers = await self._client.survey([save.slot for save in batch], since)
             staying = {member: answer for member, answer in answers.items() if not answer.is_leaving}
             for save in batch:
                 if not await self._compare(save, staying):

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from coterie_protocols.names import PeerId
+from coterie_protocols.scheduling.authority.ref_scopes import scope_ref
 from coterie_protocols.scheduling.authority.trust import get_declared_origin
 from coterie_protocols.scheduling.named_state.addresses import (
     PRIVATE_PREFIX,
@@ -50,8 +51,7 @@ def _locate_fetched(state: State, submission: SubmitRecord, name: str) -> Addres
         return None
     if not is_authorized_poller(submission.header, state.authority):
         return None
-    number = facts.provenance.pull_request
-    ref = f"refs/pull/{number}/merge" if number else facts.ref
+    ref = scope_ref(facts.ref, facts.provenance) if facts.ref else ""  # the facts omit a ref that is too long
     return Address(REPOSITORY_PREFIX + facts.provenance.repository_id, name, ref)
 
 

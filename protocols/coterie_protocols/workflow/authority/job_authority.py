@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.names import PeerId, UntrustedOrigin
+from coterie_protocols.scheduling.authority.ref_scopes import has_branch_authority, scope_ref
 from coterie_protocols.scheduling.authority.trust import describe_origin, find_untrusted_origin, get_declared_origin
 from coterie_protocols.workflow.authority.cache_scopes import format_cache_scope, has_fetched_caches
 from coterie_protocols.workflow.authority.job_access import FULL_CACHE_ACCESS, READ_CACHE_ACCESS, CacheAccess
@@ -291,15 +292,10 @@ def _list_cache_refs(event: str, git: RunMetadata, origin: UntrustedOrigin) -> t
 
     A trial run has a scope of its own before these, so that what it saves never reaches a commit's real run.
     """
-    ref, branches = git.ref, [git.base_ref, git.default_branch]
-    if (provenance := git.provenance) is not None:
-        if provenance.pull_request and ref.startswith("refs/pull/"):
-            ref = f"refs/pull/{provenance.pull_request}/merge"
-        elif provenance.pull_request:
-            # This run may use a branch's environments, so it shares no scope with the unmerged head. It also processes
-            # the pull request's input, so it does not write to the branch's scope.
-            ref += f":pull/{provenance.pull_request}"
-            branches = [git.default_branch] if event == "pull_request_target" else branches
+    ref = scope_ref(git.ref, git.provenance)
+    branches = [git.base_ref, git.default_branch]
+    if event == "pull_request_target" and has_branch_authority(git.ref, git.provenance):
+        branches = [git.default_branch]
     # Other runs of the same ref have secrets, such as `pull_request_target`, and must not restore these files.
     ref += f":{origin}" if origin else ""
     refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))

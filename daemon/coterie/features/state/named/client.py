@@ -1,8 +1,9 @@
 """Finds, fetches and copies the versions of named states, and ends the turns of lost writers."""
 
-from collections.abc import Container
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncGenerator, Container
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field, replace
+from functools import partial
 
 import structlog
 import trio
@@ -22,7 +23,15 @@ from coterie.features.state.named.holder import (
 )
 from coterie.features.state.named.record import Revision, Version
 from coterie.features.state.named.survey import Survey, Unavailable
-from coterie.features.state.transfer import PROBLEM_CHARS_MAX, Channel, TreeReceiver, open_channel, send_tree
+from coterie.features.state.transfer import (
+    PROBLEM_CHARS_MAX,
+    WORK_S_MAX,
+    Channel,
+    TreeReceiver,
+    open_channel,
+    send_tree,
+)
+from coterie.features.state.verification import OlderHolders, read_remote_tree, to_age
 from coterie.formats.humanize import truncate_to_line
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.names import PeerId
@@ -45,26 +54,39 @@ class NamedClient:
         self.store = holder.store
         self.node = holder.register.node
         self._streams = streams
+        self._older = OlderHolders()
 
     def list_online(self) -> list[PeerId]:
         members = self.node.members
         return [peer for peer in members.online if peer != self.node.me and members.get_version(peer) >= STATE_VERSION]
 
-    async def survey(self, base: Revision, action: Action = "list") -> Survey:
+    async def survey(self, base: Revision, action: Action = "list", since: float | None = None) -> Survey:
+        """With `since`, the other members report only copies that were verified after that time."""
         answers = {self.node.me: self.holder.describe(base.address, base.position)}
 
         async def ask(member: PeerId) -> None:
             try:
-                async with self._connect(member, action, base) as channel:
-                    answers[member] = await _receive_answer(channel)
+                async with self._connect(member, action, base, since=since) as channel:
+                    answer = await _receive_answer(channel)
+                if since is not None and answer.roots and not answer.is_verified:
+                    read = partial(self._read_copies, member, base, answer)
+                    await self._older.verify(member, base.address, since, read)
+                answers[member] = answer
             except Unreachable as error:
                 log.debug("cannot list versions", peer=member, reason=str(error))
 
-        with trio.move_on_after(LIST_S_MAX):
+        with trio.move_on_after(LIST_S_MAX if since is None else WORK_S_MAX):
             async with trio.open_nursery() as nursery:
                 for member in self.list_online():
                     nursery.start_soon(ask, member)
         return Survey(self.node, base, answers)
+
+    async def _read_copies(self, member: PeerId, base: Revision, answer: Answer) -> None:
+        for version in base.record.versions:
+            if version.root in answer.roots:
+                async with self._connect(member, "fetch", base, version) as channel:
+                    await _receive_answer(channel)
+                    await read_remote_tree(channel, version.root)
 
     async def end_lost_turn(self, base: Revision) -> None:
         """Record the last save of a writer that is no longer active, unless another machine is faster.
@@ -76,11 +98,27 @@ class NamedClient:
         record = base.record.end_turn(survey.find_newest())
         await self.register.replace(base, replace(record, is_from_disk=not survey.is_certain))
 
-    async def fetch(self, survey: Survey, version: Version, database: StateDatabase) -> None:
-        """Complete a version in its open database. Raise Unavailable."""
+    async def fetch(self, survey: Survey, version: Version) -> None:
+        """Give this machine an intact copy of a version that the record names. Raise Unavailable."""
+        async with self.open_complete(survey, version):
+            pass
+
+    @asynccontextmanager
+    async def open_complete(self, survey: Survey, version: Version) -> AsyncGenerator[StateDatabase]:
+        """Yield a database that has a version intact. The caller must not have it open. Raise Unavailable."""
+        address = survey.base.address
+        if self.store.has(address, version):
+            await self.store.drop_if_damaged(address, version)
+        elif survey.list_holders(version):  # a transfer skips the blocks that other versions have
+            await self.store.verify(address, trio.current_time())
+        async with self.store.open(address) as database:
+            if not self.store.has(address, version):
+                own = self.holder.describe(address, survey.base.position)
+                await self._receive(replace(survey, answers={**survey.answers, self.node.me: own}), version, database)
+            yield database
+
+    async def _receive(self, survey: Survey, version: Version, database: StateDatabase) -> None:
         base = survey.base
-        if self.store.has(base.address, version):
-            return
         problems: list[str] = []
         for member in survey.require_holders(version):
             try:
@@ -112,14 +150,14 @@ class NamedClient:
         return AnsweredCopy(problems=problems)
 
     def _connect(
-        self, member: PeerId, action: Action, base: Revision, version: Version | None = None
+        self, member: PeerId, action: Action, base: Revision, version: Version | None = None, since: float | None = None
     ) -> AbstractAsyncContextManager[Channel]:
-        request = Request(action, base.address, base.position, version)
+        request = Request(action, base.address, base.position, version, to_age(since))
         return open_channel(self._streams, member, NAMED_STATE_SERVICE, REQUEST.dump_json(request))
 
 
 async def _receive_answer(channel: Channel) -> Answer:
-    answer = ANSWER.validate_json(await channel.receive(MESSAGE_BYTES_MAX))
+    answer = ANSWER.validate_json(await channel.receive_after_work(MESSAGE_BYTES_MAX))
     if answer.problem:
         raise Unreachable(truncate_to_line(answer.problem, PROBLEM_CHARS_MAX))
     return answer

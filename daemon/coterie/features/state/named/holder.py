@@ -6,7 +6,8 @@ daemon rather than a machine. No fence is thus forgotten in a restart, and no re
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final, Literal
 
 import structlog
@@ -38,6 +39,7 @@ class Request:
     address: Address
     position: int
     version: Version | None = None
+    verified_within_s: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,7 @@ class Answer:
     witnessed: Version | None = None
     is_leaving: bool = False
     problem: str = ""
+    is_verified: bool = False
 
 
 REQUEST: Final = TypeAdapter(Request)
@@ -120,6 +123,9 @@ class Holder:
 
     async def _execute(self, channel: Channel, member: PeerId, request: Request) -> None:
         match request:
+            case Request("list", verified_within_s=float() as age_s):
+                verify = partial(self._describe_verified, request, trio.current_time() - age_s)
+                await channel.send(ANSWER.dump_json(await channel.keep_alive(verify)))
             case Request("list"):
                 await self._answer(channel, request)
             case Request("fence"):
@@ -133,6 +139,13 @@ class Holder:
                 await self._receive(channel, member, request, version)
             case _:
                 raise BadMessage("the request is incomplete")
+
+    async def _describe_verified(self, request: Request, since: float) -> Answer:
+        try:
+            await self.store.verify(request.address, since)
+        except UserError as error:
+            return Answer(problem=error.message)
+        return replace(self.describe(request.address, request.position), is_verified=True)
 
     async def _answer(self, channel: Channel, request: Request) -> None:
         await channel.send(ANSWER.dump_json(self.describe(request.address, request.position)))

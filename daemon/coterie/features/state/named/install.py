@@ -9,6 +9,7 @@ from coterie.features.state.keeper import Keeper
 from coterie.features.state.named.client import NamedClient
 from coterie.features.state.named.holder import NAMED_STATE_SERVICE, Holder
 from coterie.features.state.named.keeper import TAINTED, Reader, TurnKeeper
+from coterie.features.state.named.lineage import Lineage
 from coterie.features.state.named.record import Writer
 from coterie.features.state.named.register import Register
 from coterie.features.state.named.routes import add_change_routes, add_query_routes
@@ -53,10 +54,8 @@ def build_named_keeper(client: NamedClient, name: str, call: ActionCall, attempt
         raise ActionFailed(error.describe()) from None
     if address.repository_id and (not address.ref or len(address.subject) > SUBJECT_CHARS_MAX):
         raise ActionFailed(f"the state's name and the ref must have fewer than {SUBJECT_CHARS_MAX} characters together")
-    default_ref = f"refs/heads/{call.submission.git.default_branch}"
-    seeds = client.register.list_seeds(address, default_ref)
+    lineage = Lineage(client.register, address, call.submission.git.default_branch)
     if access.restriction or call.trace.is_run_tainted():
-        return Reader(client, name, (address, *seeds), access.restriction or TAINTED)
+        return Reader(client, name, (address, *lineage.list_seeds()), access.restriction or TAINTED)
     writer = Writer(attempt.run, attempt.claim, node.me, hash_json(attempt.task)[:16])
-    seed = Reader(client, name, seeds)
-    return TurnKeeper(seed, access, writer, attempt.claimed_task, call.trace, is_default=address.ref == default_ref)
+    return TurnKeeper(client, lineage, access, writer, attempt.claimed_task, call.trace)

@@ -8,16 +8,16 @@ from typing import Final, TypeVar
 import trio
 
 from coterie.actions.runner.jobs.job_trace import JobTrace
-from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import UNCHANGED, Outcome, TakeSnapshot, TurnLost, Unpack
 from coterie.features.state.named.client import AnsweredCopy, NamedClient
+from coterie.features.state.named.lineage import Lineage
 from coterie.features.state.named.record import Record, Revision, Version, Writer
-from coterie.features.state.named.survey import Unavailable
+from coterie.features.state.named.survey import Unavailable, format_arguments
 from coterie.features.state.snapshots import Snapshot
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import Saved
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import RUN_CHARS_SHOWN, PeerId
+from coterie_protocols.names import RUN_CHARS_SHOWN, PeerId, RunId
 from coterie_protocols.scheduling.named_state.access import Access
 from coterie_protocols.scheduling.named_state.addresses import Address
 
@@ -87,8 +87,7 @@ class Reader:
         survey = await self.client.survey(await read_settled(self.client, address))
         version = survey.find_newest()
         if version is not None:
-            async with self.client.store.open(address) as database:
-                await self.client.fetch(survey, version, database)
+            async with self.client.open_complete(survey, version) as database:
                 await unpack(version.snapshot, database)
         return version
 
@@ -97,20 +96,20 @@ class Reader:
 
 
 class TurnKeeper:
-    """Implements `NamedKeeper` in a daemon. `seed` gives a new state its content.
+    """Implements `NamedKeeper` in a daemon.
 
     A change of the record can take effect after its caller has given up. Each step therefore starts from the settled
     record, and not from what this object remembers.
     """
 
     def __init__(
-        self, seed: Reader, access: Access, writer: Writer, task: str, trace: JobTrace, *, is_default: bool
+        self, client: NamedClient, lineage: Lineage, access: Access, writer: Writer, task: str, trace: JobTrace
     ) -> None:
-        self._is_default = is_default
-        self._seed = seed
-        self._client = seed.client
-        self._register = seed.client.register
-        self._node = seed.client.node
+        self._client = client
+        self._register = client.register
+        self._node = client.node
+        self._lineage = lineage
+        self._default_ms = 0
         self._access = access
         self._address = access.address
         self._writer = writer
@@ -123,15 +122,21 @@ class TurnKeeper:
         self._has_recorded_progress = False
 
     async def restore(self, unpack: Unpack, write: Write) -> Outcome:
+        predecessor = self._lineage.find_predecessor()  # this turn makes its own state the origin
+        record = await _persist(self._begin_turn, self._address.name, write)
+        if fork := self._register.describe_fork(self._address):
+            write(f"##[warning]{fork}")
+        if owner := self._address.private_owner:
+            write(f"The state is private to {self._node.members.get_name(owner)}, which may only submit.")
+        if record.current is None:
+            # This follows the decision, which has brought all earlier ones about the default branch with it.
+            return await Reader(self._client, self._address.name, self._lineage.list_seeds()).restore(unpack, write)
+        if predecessor is not None:
+            write(
+                "##[warning]The new default branch already has a state, and continues it. To get the former one's, "
+                f"run: coterie state download {format_arguments(self._node, predecessor)}"
+            )
         async with self._client.store.open(self._address) as database:
-            record = await _persist(partial(self._begin_turn, database), self._address.name, write)
-            if fork := self._register.describe_fork(self._address):
-                write(f"##[warning]{fork}")
-            if owner := self._address.private_owner:
-                write(f"The state is private to {self._node.members.get_name(owner)}, which may only submit.")
-            if record.current is None:
-                # This follows the decision, which has brought all earlier ones about the default branch with it.
-                return await self._seed.restore(unpack, write)
             await unpack(record.current.snapshot, database)
         warning = ""
         if record.is_from_disk:
@@ -139,9 +144,21 @@ class TurnKeeper:
                 "The machines with the state's last save have been restarted since. If they were restored from "
                 "backups, later saves are missing."
             )
-        return Outcome(f"State {self._address.name} restored: {_describe_version(record.current)}.", warning)
+        summary = _describe_version(record.current) + self._describe_saver(record.current, record.saved_by)
+        return Outcome(f"State {self._address.name} restored: {summary}.", warning)
 
-    async def _begin_turn(self, database: StateDatabase) -> Record:
+    def _describe_saver(self, version: Version, saver: str) -> str:
+        """Name the machine whose run or upload has made a version, unless it owns this run too."""
+        if version.run and self._address.repository_id:
+            return ""  # it does not matter which poller has submitted a repository's run
+        run = self._node.runs.get(RunId(version.run))
+        if not saver and run is not None:
+            saver = self._node.runs.get_state_access(run, self._address.name).owner
+        if saver in ("", self._access.owner):
+            return ""
+        return f", last saved by {self._node.members.get_name(PeerId(saver))}"
+
+    async def _begin_turn(self) -> Record:
         while True:  # each round follows a decision
             base = await read_settled(self._client, self._address)
             record = base.record
@@ -151,21 +168,34 @@ class TurnKeeper:
             if not self._register.is_active(self._writer):
                 raise TurnLost
             if record.writer is None:
-                await self._request_turn(base, database)
+                await self._request_turn(base)
             elif self._register.is_active(record.writer):
                 raise Unavailable(f"{self._register.describe_writer(record.writer)} writes it")
             else:
                 await ask_voters(self._client, partial(self._client.end_lost_turn, base))
 
-    async def _request_turn(self, base: Revision, database: StateDatabase) -> None:
-        """The version comes first. While it is missing, the job must not keep an admin from rolling back."""
+    async def _request_turn(self, base: Revision) -> None:
+        """Fetch the current version, and only then take the writer's turn.
+
+        An admin cannot roll back while a job has the turn. A job that took it first, and then waited for a lost
+        version, would block its own remedy.
+        """
         if version := base.record.current:
             survey = await self._client.survey(base)
-            await self._client.fetch(survey, version, database)
+            await self._client.fetch(survey, version)
             self._holders = survey.list_holders(version)
+        self._default_ms = self._lineage.compute_default_ms()
         creator = base.record.creator or self._access.owner
-        record = replace(base.record, writer=self._writer, creator=creator, was_default=self._is_default)
+        record = self._attribute(replace(base.record.keep_upload(), writer=self._writer, creator=creator))
         await ask_voters(self._client, partial(self._register.replace, base, record))
+
+    def _attribute(self, record: Record) -> Record:
+        """Record who has saved the current version, and whether the default branch has it."""
+        if record.current is None:
+            return record  # if this job saves nothing, the next one must find the same origin
+        if record.current.run == self._writer.run:
+            record = replace(record, saved_by=self._access.owner)
+        return record.with_default_ms(self._default_ms)
 
     async def _read_own_turn(self) -> Revision:
         base = await ask_voters(self._client, partial(self._register.settle, self._address))
@@ -223,7 +253,7 @@ class TurnKeeper:
             return
         if obstacle := self._register.find_obstacle():
             raise Unavailable(obstacle)
-        record = replace(base.record, current=version, witnesses=witnesses)
+        record = self._attribute(replace(base.record, current=version, witnesses=witnesses))
         if not await ask_voters(self._client, partial(self._register.replace, base, record)):
             raise Unavailable("another machine is ending this job's turn")
 
@@ -240,7 +270,7 @@ class TurnKeeper:
             copy = await self._client.copy(base, version, self._holders)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_slow_decision, write)
-            has_ended = await self._register.replace(base, base.record.end_successful_turn(version))
+            has_ended = await self._register.replace(base, self._attribute(base.record.end_successful_turn(version)))
             nursery.cancel_scope.cancel()
         if not has_ended:
             raise TurnLost

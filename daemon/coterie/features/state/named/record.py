@@ -42,7 +42,10 @@ class Writer:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """The `witnesses` may know a version after `current`. Each is a member, with the start time of its daemon."""
+    """The `witnesses` may know a version after `current`. Each is a member, with the start time of its daemon.
+
+    Release 0.6.0 ignores `default_ms` and `saved_by`, and omits them from the records that it writes.
+    """
 
     creator: str = ""
     current: Version | None = None
@@ -53,7 +56,11 @@ class Record:
     is_from_disk: bool = False
     """Whether the last turn was ended on the word of witnesses that had all been restarted."""
     was_default: bool = False
-    """Whether the ref was its repository's default branch at the last turn."""
+    """Whether the ref has been its repository's default branch. Release 0.6.0 considers only the last turn."""
+    default_ms: Number | None = None
+    """When the state was last used or removed as that of the default branch, or 0."""
+    saved_by: str = ""
+    """The member that uploaded `current`, or that owns the run that saved it."""
 
     @property
     def versions(self) -> list[Version]:
@@ -67,9 +74,25 @@ class Record:
         return replace(self, current=version, writer=None, witnesses={}, is_from_disk=False)
 
     def end_successful_turn(self, version: Version) -> "Record":
-        if version == self.last_success:
-            return self.end_turn(version)
-        return replace(self.end_turn(version), last_success=version, previous_success=self.last_success)
+        return self.end_turn(version)._add_success(version)
+
+    def keep_upload(self) -> "Record":
+        """Let an upload through release 0.6.0, which is only `current`, outlast the next save."""
+        if self.current is None or self.current.run:
+            return self
+        return self._add_success(self.current)
+
+    def _add_success(self, version: Version) -> "Record":
+        last = self.last_success
+        if version == last:
+            return self
+        if last and last.root == version.root and self.previous_success:
+            # A rollback to the last success must not displace the only other content to roll back to.
+            return replace(self, last_success=version)
+        return replace(self, last_success=version, previous_success=last)
+
+    def with_default_ms(self, default_ms: int) -> "Record":
+        return replace(self, default_ms=default_ms, was_default=default_ms > 0)
 
     def to_cursors(self) -> dict[str, str]:
         return {key: json.dumps(value, separators=(",", ":")) for key, value in asdict(self).items()}

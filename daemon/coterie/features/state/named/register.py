@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from coterie.features.state.named.record import Record, Revision, Writer, parse_record_untrusted
 from coterie.formats.humanize import format_names
@@ -44,15 +44,6 @@ class Register:
             with suppress(UnreadableRecord):  # its jobs and commands report it, and it must not hide the others
                 revisions.append(self.read(address))
         return revisions
-
-    def list_seeds(self, address: Address, default_ref: str) -> tuple[Address, ...]:
-        """Return the states from which a new one starts: of the default branch, and then of former ones."""
-        if not address.repository_id:
-            return ()
-        relatives = [item for item in self.list_readable() if replace(item.address, ref=address.ref) == address]
-        relatives.sort(key=lambda item: item.position, reverse=True)
-        refs = dict.fromkeys((default_ref, *(item.address.ref for item in relatives if item.record.was_default)))
-        return tuple(replace(address, ref=ref) for ref in refs if ref != address.ref)
 
     def describe_fork(self, address: Address) -> str:
         fork = self.node.transitions.find_fork(address.topic, address.subject)

@@ -12,6 +12,7 @@ from coterie.cluster.named_state_views import NamedStateView, StateVersionView
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.client import NamedClient
 from coterie.features.state.named.keeper import ask_voters, read_settled
+from coterie.features.state.named.lineage import Lineage
 from coterie.features.state.named.record import Record, Revision, Version
 from coterie.features.state.named.survey import Survey, Unavailable, format_arguments, name_repository
 from coterie.features.state.named.tree_stream import TreeDecoder
@@ -137,8 +138,7 @@ class NamedService:
             survey = await self._client.survey(revision)
             for version in revision.record.versions:
                 try:
-                    async with self._client.store.open(revision.address) as database:
-                        await self._client.fetch(survey, version, database)
+                    await self._client.fetch(survey, version)
                 except UserError as error:
                     problems.setdefault(format_arguments(self._node, revision.address), error.message)
         return problems
@@ -156,8 +156,7 @@ class NamedService:
         if version is None:
             subject = f"version {number} of the state" if survey.versions else "state"
             raise NotFound(f"there is no {subject} {format_arguments(self._node, address)}", _LIST_HINT)
-        async with self._client.store.open(address) as database:
-            await self._client.fetch(survey, version, database)
+        async with self._client.open_complete(survey, version) as database:
             yield database, version
 
     async def require_changeable(self, address: Address) -> Revision:
@@ -182,6 +181,7 @@ class NamedService:
     async def upload(
         self, address: Address, chunks: AsyncIterator[bytes], files: int, size: int, only_if_new: bool
     ) -> None:
+        await self._client.store.verify(address, trio.current_time())  # an upload reuses the blocks that are stored
         async with self._changing, self._client.store.open(address) as database:
             base = await self.require_changeable(address)
             if only_if_new and base.record.current is not None:
@@ -199,7 +199,8 @@ class NamedService:
 
     async def remove(self, address: Address) -> None:
         base = await self.require_changeable(address)
-        if base.record == Record():
+        is_unused = base.record.with_default_ms(0) == Record(default_ms=0)
+        if is_unused and Lineage(self._register, address).find_predecessor() is None:
             raise NotFound(f"there is no state {format_arguments(self._node, address)}", _LIST_HINT)
         await self._change(base, Record())
 
@@ -210,9 +211,11 @@ class NamedService:
         await self._client.store.offer(base, version, self._node.me)
         await self._client.copy(base, version)
         creator = base.record.creator or base.address.private_owner or self._node.me
-        await self._change(base, replace(base.record.end_turn(version), creator=creator))
+        record = base.record.keep_upload().end_successful_turn(version)
+        await self._change(base, replace(record, creator=creator, saved_by=self._node.me))
 
     async def _change(self, base: Revision, record: Record) -> None:
+        record = record.with_default_ms(Lineage(self._register, base.address).compute_default_ms())
         try:
             is_changed = await ask_voters(self._client, partial(self._register.replace, base, record))
         except Unavailable as error:

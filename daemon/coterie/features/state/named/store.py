@@ -13,7 +13,7 @@ from typing import Final
 import trio
 from pydantic import TypeAdapter
 
-from coterie.features.state.database import StateDatabase
+from coterie.features.state.database import StateDatabase, StoredSave
 from coterie.features.state.files import StateFiles
 from coterie.features.state.named.record import Revision, Version
 from coterie.features.state.saves import hash_json
@@ -51,15 +51,24 @@ class NamedStore:
     def __init__(self, data_dir: Path, me: PeerId, quotas: DiskQuotas) -> None:
         self._me = me
         self._entries = defaultdict[str, dict[str, Entry]](dict)  # by file and key
-        self.files = StateFiles(data_dir / NAMED_STATE_DIR, quotas, self._has_entries, self._forget)
+        self.files = StateFiles(data_dir / NAMED_STATE_DIR, quotas, self._list_saves, self._drop)
+        self.dropped: list[Entry] = []
+        """The entries that were found damaged."""
         for entry in self.files.read_records(_ENTRY):
             self._entries[_name_file(entry.address)][entry.key] = entry
 
-    def _has_entries(self, name: str) -> bool:
-        return bool(self._entries.get(name))
+    def _list_saves(self, name: str) -> list[StoredSave]:
+        entries = self._entries.get(name, {}).values()
+        return [StoredSave(entry.key, bytes.fromhex(entry.version.root), _ENTRY.dump_json(entry)) for entry in entries]
 
-    def _forget(self, name: str) -> None:
-        self._entries.pop(name, None)
+    def _forget(self, name: str, key: str) -> Entry:
+        entry = self._entries[name].pop(key)
+        if not self._entries[name]:
+            del self._entries[name]
+        return entry
+
+    def _drop(self, name: str, key: str) -> None:
+        self.dropped.append(self._forget(name, key))
 
     def list_addresses(self) -> list[Address]:
         return sorted({entry.address for entries in self._entries.values() for entry in entries.values()})
@@ -71,8 +80,17 @@ class NamedStore:
         return any(entry.version.root == version.root for entry in self.list_entries(address))
 
     def open(self, address: Address) -> AbstractAsyncContextManager[StateDatabase]:
+        return self.files.open(_name_file(address), self._find_account(address))
+
+    async def verify(self, address: Address, since: float) -> None:
+        await self.files.verify(_name_file(address), self._find_account(address), since)
+
+    async def drop_if_damaged(self, address: Address, version: Version) -> None:
+        await self.files.drop_damaged(_name_file(address), self._find_account(address), version.root)
+
+    def _find_account(self, address: Address) -> PeerId | None:
         owner = address.private_owner
-        return self.files.open(_name_file(address), None if owner == self._me else owner)
+        return None if owner == self._me else owner
 
     async def offer(self, base: Revision, version: Version, sender: PeerId) -> None:
         """Store a version whose blocks are in its open database, in place of the sender's previous offer."""
@@ -94,7 +112,7 @@ class NamedStore:
         name = _name_file(revision.address)
         async with self.open(revision.address) as database, self.files.in_use[name].lock:
             for entry in self._list_replaced(revision):
-                del self._entries[name][entry.key]
+                self._forget(name, entry.key)
                 await trio.to_thread.run_sync(database.remove_save, entry.key)
 
     def _list_replaced(self, revision: Revision) -> list[Entry]:
