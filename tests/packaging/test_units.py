@@ -106,7 +106,7 @@ def test_system_unit_has_a_low_exposure_level(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["coterie.service", "user/coterie.service"])
 def test_stop_signals_the_daemon_before_its_children(name: str) -> None:
     lines = _read_lines(name)
-    expected = {"Type=notify", "NotifyAccess=main", "KillMode=mixed", "TimeoutStopSec=20", "Restart=on-failure"}
+    expected = {"Type=notify", "NotifyAccess=main", "KillMode=mixed", "TimeoutStopSec=120", "Restart=on-failure"}
     assert expected <= set(lines)
     assert any(line.startswith("WatchdogSec=") for line in lines)
 

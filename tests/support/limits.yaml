@@ -24,7 +24,8 @@ Workflows:
   coterie.actions.source.work_tree:BYTES_MAX: Total size of the modified and new files in a source tree
 
 Job state:
-  coterie.features.state.snapshots:STATE_BYTES_MAX: Total size of the files
+  coterie.features.state.snapshots:STATE_BYTES_MAX: Total size of the files, without holes
+  coterie.features.state.snapshots:HOLE_BYTES_MAX: Total size of the holes in sparse files
   coterie.features.state.snapshots:ENTRIES_MAX: Files, directories and links
   coterie.features.state.snapshots:LEVELS_MAX: Levels of directories
   coterie.features.state.saver:REQUESTS_PER_MINUTE_MAX: Calls of `coterie state save` in a minute, on average
@@ -37,6 +38,10 @@ Distributed maps and `coterie exec`:
   coterie.features.exec.items:ITEMS_MAX: Items of `coterie exec`
   coterie.features.exec.items:LIST_BYTES_MAX: Size of the list of `--each`
   coterie.features.exec.items:ITEM_BYTES_MAX: Size of one item
+  coterie.features.exec.standard_input:STDIN_BYTES_MAX: Size of the input of `--stdin`
+  coterie.features.state.command_step:OUTPUTS_MAX: Output directories of a command with `--state`
+  coterie.system.stop_times:STATE_GRACE_S: Time that such a command has to exit after SIGTERM
+  coterie.features.exec.job.capture:STOP_GRACE_S: The same without `--state`
   coterie.features.exec.workflow:INVOCATION_BYTES_MAX: Size of the command with its `--env` and `--setup`
 
 Jobs and steps:
@@ -65,6 +70,9 @@ Jobs and steps:
 
 Artifacts and caches:
   coterie_protocols.clock.ops:ARTIFACTS_MAX: Artifacts of a job
+  coterie.node.peer.artifact_store:UNDELAYED_CHANGES_MAX:
+    Uploads and deletions of artifacts that a repository's job makes without waiting
+  coterie.node.peer.artifact_store:CHANGES_PER_MINUTE_MAX: Further uploads and deletions in a minute
   coterie.actions.runner.caches:KEY_CHARS_MAX: Length of a cache's key or version
   coterie.actions.runner.service.storage:URLS_MAX: A job's unfinished uploads through the Actions toolkit
   coterie.actions.runner.service.storage:BLOCKS_MAX: Blocks in those uploads
@@ -324,7 +332,7 @@ Secrets and OpenID Connect:
   coterie_protocols.scheduling.authority.approval:APPROVERS_MAX: Approvers of an environment
   coterie.cluster.secrets.record_notes:PATTERN_CHARS_MAX: Length of the pattern of a shared secret, variable or rule
   coterie.cluster.secrets.job_values:RESEAL_WAIT_S_MAX: Wait of a job for its secrets to be encrypted for a new machine
-  coterie.actions.runner.output.masks:CHANCE_MATCH_CHARS_MAX:
+  coterie.formats.masker:CHANCE_MATCH_CHARS_MAX:
     Length up to which a secret is not masked inside a hash or an ID
   coterie.features.oidc.signer:TOKEN_S: Validity of an OpenID Connect token
   coterie.actions.runner.service.identity_endpoint:REQUESTS_MAX: Tokens that a job can request

@@ -1,18 +1,15 @@
 """`coterie exec` on three real daemons."""
 
-import re
+import os
 import signal
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
-from support.real_daemon import ThreeDaemonCluster, make_isolated_env, until
+from support.exec_user import WAIT_S_MAX, User, find_run, finish
+from support.real_daemon import ThreeDaemonCluster, until
 
 pytestmark = pytest.mark.daemons
-
-WAIT_S_MAX = 240.0
 
 
 @pytest.fixture(scope="module")
@@ -20,48 +17,6 @@ def cluster(tmp_path_factory):
     cluster = ThreeDaemonCluster(tmp_path_factory.mktemp("exec"), slots=1, isolation="host", lease_s=10)
     yield cluster
     cluster.kill()
-
-
-class User:
-    def __init__(self, daemon, home: Path) -> None:
-        self.daemon = daemon
-        self.home = home
-        self.tree = home / "tree"
-        self.tree.mkdir(parents=True)
-
-    def start(self, *arguments) -> subprocess.Popen:
-        command = [sys.executable, "-m", "coterie.cli", "--socket", self.daemon.socket, "exec", *arguments]
-        env = {**make_isolated_env(self.home), "KEY": "hidden-value"}
-        return subprocess.Popen(
-            command,
-            cwd=self.tree,
-            env=env,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            stdin=subprocess.DEVNULL,
-            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
-        )
-
-    def run(self, *arguments, code: int = 0) -> tuple[bytes, str]:
-        return finish(self.start(*arguments), code)
-
-    def write(self, name: str, text: str) -> None:
-        (self.tree / name).parent.mkdir(parents=True, exist_ok=True)
-        (self.tree / name).write_text(text)
-
-
-def finish(process: subprocess.Popen, code: int) -> tuple[bytes, str]:
-    with process:
-        try:
-            stdout, stderr = process.communicate(timeout=WAIT_S_MAX)
-        finally:
-            process.kill()
-    assert process.returncode == code, stderr.decode()
-    return stdout, stderr.decode()
-
-
-def find_run(stderr: str) -> str:
-    return re.search(r"^waiting for run (\w+)", stderr, re.MULTILINE)[1]
 
 
 @pytest.fixture
@@ -169,6 +124,74 @@ def test_an_interrupted_run_keeps_its_finished_items(user) -> None:
     for _ in range(2):
         assert user.run("--resume", run)[0] == b"a\nb\nc\n"
     assert started.read_text().split() == ["a", "b", "b", "c"]
+
+
+def test_reading_a_run_starts_and_cancels_nothing(user) -> None:
+    gate = user.home / "gate"
+    os.mkfifo(gate)
+    script = f"echo waiting >&2; cat {gate} | tee out/file; echo no products >&2; exit 3"
+    run = user.detach("--output", "out", "sh", "-c", script)
+    assert user.read(run, code=75)[0] == b""
+    follower = user.start(run, "--follow", verb="output")
+    assert b"waiting\n" in follower.stderr
+    follower.send_signal(signal.SIGINT)
+    finish(follower, 130)
+    gate.write_text("row")
+    assert user.read(run, "--follow", code=3)[0] == b"row"
+    assert user.read(code=3)[0] == b"row"
+    assert (user.tree / "out" / "file").read_text() == "row"
+    assert user.daemon.client.runs(1)["runs"][0]["run"] == run
+    assert "command: no products" in user.daemon.run_command("list").stdout
+
+
+def test_standard_input_is_sent_only_on_request(user) -> None:
+    user.write("rows", "a\nb\n")
+    with (user.tree / "rows").open("rb", buffering=0) as rows:
+        stdout, stderr = finish(user.start("cat", stdin=rows), 0)
+        assert stdout == b""
+        assert stderr.count("add --stdin") == 1
+        assert rows.tell() == 0
+        assert finish(user.start("--stdin", "--retries", "1", "sh", "-c", "cat; false", stdin=rows), 1)[0] == b"a\nb\n"
+
+
+def test_files_that_do_not_come_back_are_named(user) -> None:
+    options = ("--state", "data", "--output", "out", "--setup", "touch made")
+    stderr = user.run(*options, "touch", "data/kept", "out/kept", "lost.csv")[1]
+    assert "do not come back: lost.csv;" in stderr
+    assert "add --output data to get it back, or --name" in stderr
+    assert "lost.csv" in user.read()[1]
+
+
+def test_a_schedules_name_never_gives_the_output_of_another_command(cluster, user, tmp_path) -> None:
+    options = ("--name", "nightly", "--state", "data", "sh", "-c")
+    user.run("--cron", "0 3 1 1 *", *options, "echo scheduled | tee data/file")
+    assert user.daemon.run_command("trigger", "workflow_dispatch", "-w", "nightly").code == 0
+    assert "The state nightly is new" in user.read("nightly", "--follow")[1]
+    assert "State nightly restored" in User(cluster.daemons[1], tmp_path / "bob").run(*options, "echo unrelated")[1]
+    user.run(*options, "echo unrelated")
+    assert user.read("nightly")[0] == b"scheduled\n"
+    assert user.run("--resume", "nightly")[0] == b"scheduled\n"
+
+
+def choose_voters(daemon, *names: str) -> None:
+    assert daemon.run_command("voters", "set", "--yes", *names).code == 0
+
+    def list_voters() -> set[str]:
+        return {member["name"] for member in daemon.client.members()["members"] if member["is_voter"]}
+
+    until(list_voters, set(names).__eq__, WAIT_S_MAX)
+
+
+def test_a_machine_that_the_run_needs_is_told_to_stay(user) -> None:
+    own = user.daemon.client.status()["name"]
+    assert "no other one that is online can run" in user.run("--detach", "--on", own, "true")[1]
+    named = ("--detach", "--name", "voted", "--state", "data", "true")
+    assert "may go offline" in user.run(*named)[1]
+    choose_voters(user.daemon, own)
+    try:
+        assert "needs its vote" in user.run(*named)[1]
+    finally:
+        choose_voters(user.daemon, own, "two", "three")
 
 
 def test_ten_thousand_items_have_one_result_each_although_a_machine_is_killed(cluster, user) -> None:

@@ -8,6 +8,8 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.system.stop_times import DAEMON_STOP_S_MAX
+
 log = structlog.get_logger(__name__)
 
 STATUS_CHARS_MAX: Final = 200
@@ -51,8 +53,8 @@ class SystemdNotifier:
         self._send(f"RELOADING=1\nSTATUS={_format_status(status)}")
 
     def stopping(self, status: str) -> None:
-        """Report that a graceful shutdown has started."""
-        self._send(f"STOPPING=1\nSTATUS={_format_status(status)}")
+        """Report that a graceful shutdown has started, and how long it may take. An older unit allows less."""
+        self._send(f"STOPPING=1\nEXTEND_TIMEOUT_USEC={DAEMON_STOP_S_MAX * 1e6:.0f}\nSTATUS={_format_status(status)}")
 
     async def watchdog(self, is_healthy: Callable[[], bool]) -> None:
         """Ping the watchdog whenever `is_healthy()` is true, until cancelled.

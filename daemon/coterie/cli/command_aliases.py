@@ -56,7 +56,7 @@ ADVICE: Final[Mapping[str, str]] = {
     **dict.fromkeys(("id", "whoami"), "for this machine's name and peer ID: coterie status"),
     **dict.fromkeys(("schedule", "cron"), _SCHEDULE_ADVICE),
     **dict.fromkeys(("map", "each", "parallel"), "to run a command for each line: coterie exec --each FILE -- COMMAND"),
-    **dict.fromkeys(("results", "output"), "for a command: coterie exec --resume RUN; for files: coterie download RUN"),
+    "results": "for a command: coterie output RUN; for files: coterie download RUN",
     "drain": "to stop this machine from taking jobs: coterie peer drain",
     "node": "to list machines: coterie peer list",
 }

@@ -416,6 +416,8 @@ class VerifyDocument(TypedDict):
     problems: list[str]
     blobs: NotRequired[int]
     damaged_blobs: NotRequired[int]
+    states: NotRequired[int]
+    damaged_states: NotRequired[int]
     schema: Literal["coterie.verify/1"]
 
 

@@ -5,6 +5,8 @@ from collections import deque
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from coterie.formats.generated_steps import MARKER_LINES
+
 if TYPE_CHECKING:
     from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest
 
@@ -61,7 +63,7 @@ def summarize_failure(output: Iterable[str]) -> str:
     for line in reversed(stripped):
         if line.startswith(_CAUSE_PREFIX):
             return line.removeprefix(_CAUSE_PREFIX)
-    lines = [line for line in stripped if not _NOISE.match(line)]
+    lines = [line for line in stripped if not _NOISE.match(line) and line not in MARKER_LINES]
     matches = (match for pattern in _PATTERNS for line in lines if (match := re.match(pattern, line)))
     return next((match[1] for match in matches), _select_last_line(lines))
 

@@ -4,6 +4,10 @@ from typing import Final
 
 RUN_MODULE: Final = 'exec "$COTERIE_PYTHON" -P -m'
 """Starts the script of each such step. A module's name follows."""
+FIRST_LINE: Final = "The command's standard error follows."
+LAST_LINE: Final = "The command has ended."
+MARKER_LINES: Final = frozenset({FIRST_LINE, LAST_LINE, "::stop-commands::***", "::***::"})
+"""They surround what a command has written to the log, and never explain a failure."""
 
 
 def is_generated_script(script: str) -> bool:

@@ -53,7 +53,7 @@ def test_sends_service_states_to_systemd(manager: FakeServiceManager) -> None:
     assert manager.read_messages() == [
         "READY=1\nSTATUS=3 peers READY=0",
         "STATUS=running 2 tasks",
-        "STOPPING=1\nSTATUS=on request",
+        "STOPPING=1\nEXTEND_TIMEOUT_USEC=120000000\nSTATUS=on request",
     ]
 
 

@@ -172,7 +172,7 @@ def test_every_command_has_help_with_an_example(path: tuple[str, ...], capsys: p
     output = capsys.readouterr().out
     assert exit_.value.code == 0
     assert "Example:" in output
-    assert "--json" in output or path in (("up",), ("completion",), ("mcp",), ("mcp", "start"))
+    assert "--json" in output or path in (("up",), ("completion",), ("mcp",), ("mcp", "start"), ("output",))
 
 
 @pytest.mark.parametrize("group", [coterie, workflow])

@@ -203,9 +203,12 @@ def _pack_source(prepared: PreparedRun, run: SavedRun, on_warning: Callable[[str
     uses_actions = any(job.call or any(step.uses for step in job.steps) for job in submission.plan.jobs)
     if not run.request.checked_out and not uses_actions:
         return None
+    from coterie.actions.source.home_directories import contains_home
     from coterie.actions.source.tree import pack_for_run
 
     tar, tree = run.directory / "source.tar", Path(run.request.tree)
+    if contains_home(tree):  # not refused, because the tree stays on this machine
+        on_warning(f"jobs can read your home directory, because the source tree is all of {tree}")
     tar.unlink(missing_ok=True)  # left by an earlier attempt
     value_files = [Path(name) for name in run.request.value_files]
     for name in pack_for_run(tree, tar, submission.files.values(), False, value_files, event=submission.event):

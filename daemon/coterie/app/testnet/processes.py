@@ -11,8 +11,9 @@ from pathlib import Path
 import psutil
 
 from coterie.app.testnet.state import PeerState
+from coterie.system.stop_times import DAEMON_STOP_S_MAX
 
-TERM_TIMEOUT_S = 15.0  # a clean shutdown takes slightly longer than grace_s (10 s)
+TERM_TIMEOUT_S = DAEMON_STOP_S_MAX
 KILL_TIMEOUT_S = 5.0
 START_TOLERANCE_S = 1.0
 

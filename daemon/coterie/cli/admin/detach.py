@@ -14,11 +14,12 @@ from coterie.cli.render.output import print_message, print_success
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import StatusDocument, StoppingDocument
+from coterie.system.stop_times import DAEMON_STOP_S_MAX
 from coterie_protocols.errors import TryLater, UserError
 
 POLL_INTERVAL_S: Final = 0.1
 ADMISSION_TIMEOUT_S: Final = 20.0
-RESTART_TIMEOUT_S: Final = 2 * START_TIMEOUT_S
+RESTART_TIMEOUT_S: Final = DAEMON_STOP_S_MAX + START_TIMEOUT_S
 
 Announcer = Callable[[StatusDocument], None]
 

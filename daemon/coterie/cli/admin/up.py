@@ -14,10 +14,11 @@ from coterie.cli.render.output import print_json, print_message, print_success
 from coterie.formats.documents import StoppingDocument
 from coterie.system.disk import DISK_FULL_HINT
 from coterie.system.exception_groups import find_reportable_error
+from coterie.system.stop_times import DAEMON_STOP_S_MAX
 from coterie_protocols.errors import TryLater, UserError
 
-STOP_TIMEOUT_S = 20.0
-"""How long `coterie down` waits for the daemon to exit."""
+QUIET_STOP_S = 5.0
+"""How long `coterie down` waits before it says why."""
 
 
 @click.command("up", epilog="Example:  coterie up -d --slots 4 --label gpu")
@@ -138,11 +139,14 @@ def _wait_for_exit(pid: int) -> None:
     except ProcessLookupError:
         return
     try:
-        exited, _, _ = select.select([process], [], [], STOP_TIMEOUT_S)
+        exited, _, _ = select.select([process], [], [], QUIET_STOP_S)
+        if not exited:
+            print_message(f"waiting up to {DAEMON_STOP_S_MAX:g} s for jobs to stop and save their state")
+            exited, _, _ = select.select([process], [], [], DAEMON_STOP_S_MAX)
     finally:
         os.close(process)
     if not exited:
         raise TryLater(
-            f"the daemon (process {pid}) is still running after {STOP_TIMEOUT_S:g} s",
+            f"the daemon (process {pid}) is still running after {DAEMON_STOP_S_MAX:g} s",
             "check its log; it may be finishing tasks",
         )

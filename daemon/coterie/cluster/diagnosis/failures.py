@@ -6,6 +6,7 @@ from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING
 
 from coterie.formats.failure_summary import explain_exit_code, explain_failed_tests, select_error
+from coterie.formats.generated_steps import MARKER_LINES
 from coterie.formats.log_lines import select_job_lines, select_step_lines, strip_header
 from coterie_protocols.results import classify, is_failed_job, select_culprits
 
@@ -120,4 +121,5 @@ def extract_step_output(run: "RunView", failure: JobFailure, log: Iterable[str])
         return []
     if run.placement == "run":
         log = select_job_lines(log, failure.job.id)
-    return strip_header(select_step_lines(log, failure.steps, [failure.step]), failure.step)
+    lines = strip_header(select_step_lines(log, failure.steps, [failure.step]), failure.step)
+    return [line for line in lines if line not in MARKER_LINES]

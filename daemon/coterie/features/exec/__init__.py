@@ -12,5 +12,6 @@ FEATURE = Feature(
     install="install:install",
     commands=(
         Command("exec", "command:exec_command", "Run a command on your machines, once or for each item.", "Workflows"),
+        Command("output", "command:output_command", "Print a command's output, and write its files.", "Workflows"),
     ),
 )

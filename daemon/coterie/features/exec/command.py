@@ -1,15 +1,25 @@
-"""`coterie exec`: run a command on the coterie, once or for each item."""
+"""`coterie exec` runs a command on the coterie, once or for each item, and `coterie output` reads its results."""
 
 import os
+from collections.abc import Generator
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import click
 
-from coterie.cli.options import daemon_options, get_client, single_option
+from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
+
+_failed_option = single_option(
+    "--failed",
+    type=click.Path(dir_okay=False, writable=True, path_type=Path),
+    metavar="FILE",
+    help="Write the items that did not succeed.",
+)
+_force_option = click.option("--force", is_flag=True, help="Replace output files that were changed locally.")
 
 
 def _parse_quantity(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
@@ -39,7 +49,8 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 @click.option("--on", multiple=True, metavar="LABEL", help="A label that the machine must have, or its name.")
 @click.option("--output", "outputs", multiple=True, metavar="DIR", help="Bring back what the command writes there.")
 @click.option("--include", multiple=True, metavar="PATTERN", help="Also send these files, which Git ignores.")
-@single_option("--state", metavar="DIR", help="Save this directory, for another machine to continue from.")
+@click.option("--stdin", is_flag=True, help="Send standard input to the command.")
+@single_option("--state", metavar="DIR", help="Save this directory until the command succeeds, to continue from.")
 @single_option("--name", metavar="NAME", help="Name the run, and pass its --state to the next one.")
 @single_option("--cron", metavar="SCHEDULE", help="Run it on this schedule, in UTC. Needs --name.")
 @single_option("--setup", metavar="COMMAND", help="A shell command that runs first, once in each job.")
@@ -58,13 +69,8 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 )
 @click.option("--detach", is_flag=True, help="Print the run's ID, and do not wait.")
 @single_option("--resume", metavar="RUN", help="Wait for a run or retry its failures, and deliver its output.")
-@single_option(
-    "--failed",
-    type=click.Path(dir_okay=False, writable=True, path_type=Path),
-    metavar="FILE",
-    help="Write the items that did not succeed.",
-)
-@click.option("--force", is_flag=True, help="Replace output files that were changed locally.")
+@_failed_option
+@_force_option
 @click.argument("arguments", nargs=-1, metavar="-- COMMAND...")
 @click.pass_context
 def exec_command(
@@ -101,21 +107,66 @@ def exec_command(
         raise UserError("--resume keeps the run's command and options", "to change them, use --failed and a new --each")
     _check_delivery(as_json, failed, is_waiting=not detach and not options.cron)
     delivery = DeliveryOptions(Destination(os.getcwd(), outputs), force, failed)
+    with _open_scratch() as scratch:
+        session = Session(get_client(socket), delivery, detach, as_json, scratch)
+        code = session.start(options) if resume is None else session.resume(resume)
+    context.exit(code)
+
+
+@click.command("output", epilog="Example:  coterie output prices > prices.jsonl")
+@click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon.")
+@click.option("--follow", "-f", is_flag=True, help="Wait for a run that has not finished, and show its log.")
+@click.option(
+    "--output", "outputs", multiple=True, metavar="DIR", help="Write this --output directory of the run here."
+)
+@_failed_option
+@_force_option
+@click.argument("target", required=False, metavar="[RUN|NAME]", callback=reject_empty, shell_complete=complete_run)
+@click.pass_context
+def output_command(
+    context: click.Context,
+    /,
+    socket: Path | None,
+    follow: bool,
+    outputs: tuple[str, ...],
+    failed: Path | None,
+    force: bool,
+    target: str | None,
+) -> None:
+    """Print a command's output, and write its files.
+
+    Reads a run of `coterie exec`, by default this machine's newest, and never starts or cancels a job. Exits with the
+    command's code, or with 75 if the run has not finished.
+    """
+    from coterie.features.exec.options import parse_outputs
+    from coterie.features.exec.outcome import DeliveryOptions
+    from coterie.features.exec.records import Destination
+    from coterie.features.exec.session import Session
+
+    _check_delivery(as_json=False, failed=failed, is_waiting=True)
+    delivery = DeliveryOptions(Destination(os.getcwd(), parse_outputs(outputs)), force, failed)
+    with _open_scratch() as scratch:
+        session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
+        code = session.read(target, follow=follow)
+    context.exit(code)
+
+
+@contextmanager
+def _open_scratch() -> Generator[Path]:
+    """Yield a temporary directory, and explain the block's errors about files."""
     try:
         with TemporaryDirectory(prefix="coterie-", dir=get_large_temporary_dir()) as scratch:
-            session = Session(get_client(socket), delivery, detach, as_json, Path(scratch))
-            code = session.start(options) if resume is None else session.resume(resume)
+            yield Path(scratch)
     except BrokenPipeError:
         raise
     except OSError as error:
         raise UserError(f"cannot use {error.filename or 'a file'}: {error.strerror}") from None
-    context.exit(code)
 
 
 def _check_delivery(as_json: bool, failed: Path | None, *, is_waiting: bool) -> None:
     if as_json and is_waiting:
         raise UserError("--json needs --detach or --cron, because standard output is the command's", "omit it")
     if failed is not None and not is_waiting:
-        raise UserError("--failed needs the end of the run", "use it later, with --resume")
+        raise UserError("--failed needs the end of the run", "use it later, with `coterie output`")
     if failed is not None and not failed.parent.is_dir():
         raise UserError(f"the directory {failed.parent} does not exist", "create it, or change --failed")

@@ -3,11 +3,12 @@
 Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
 """
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 
 class InputCopiesDocument(TypedDict):
     is_copied: bool
+    need: NotRequired[str]
     schema: Literal["coterie.input-copies/1"]
 
 
@@ -16,4 +17,5 @@ class ExecRunDocument(TypedDict):
     first_run: str
     schedule: str
     is_own: bool
+    owner: NotRequired[str]
     schema: Literal["coterie.exec-run/1"]

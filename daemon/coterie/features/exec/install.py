@@ -15,8 +15,9 @@ from coterie.features.exec.invocation import STEP, name_workflow_file
 from coterie.features.host import FeatureHost
 from coterie.formats.humanize import format_binary_size
 from coterie.node.interface import Node
+from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.names import RunId
+from coterie_protocols.names import PeerId, RunId
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -25,21 +26,24 @@ from coterie_protocols.scheduling.runs.run import Run
 class ExecRunView:
     """The latest attempt of a command, or an empty `run` if no command has the name.
 
-    It `is_own` if this machine has submitted its `first_run`, or has registered its `schedule`.
+    It `is_own` if this machine has submitted its `first_run`, or has registered its `schedule`. `owner` is the
+    name of the machine that has.
     """
 
     run: str
     first_run: str
     schedule: str
     is_own: bool
+    owner: str = ""
     schema: Literal["coterie.exec-run/1"] = "coterie.exec-run/1"
 
 
 @dataclass(frozen=True, slots=True)
 class InputCopiesView:
-    """Whether other machines have all the artifacts that a run starts with."""
+    """Whether other machines have all the artifacts that a run starts with, and why else it would `need` this one."""
 
     is_copied: bool
+    need: str = ""
     schema: Literal["coterie.input-copies/1"] = "coterie.input-copies/1"
 
 
@@ -68,20 +72,61 @@ def install(host: FeatureHost) -> None:
             dated = replace(artifact, created_ms=submission.header.time_ms)
             if not await copy_artifact(repair, dated, (), once=True):
                 return InputCopiesView(is_copied=False)
-        return InputCopiesView(is_copied=any(peer != node.me for peer in node.members.find_with_role("work")))
+        has_others = any(peer != node.me for peer in node.members.find_with_role("work"))
+        return InputCopiesView(is_copied=has_others, need=_find_need(node, _get_run(node, run)))
 
     @routes.get("/v1/exec", tags=["exec"])
-    async def find_exec_run(run: str = "", name: str = "") -> ExecRunView:
-        """Return the latest attempt of a run of `coterie exec`, or of the latest one with a name."""
-        found = _get_run(node, run) if run else _find_named(node, name)
+    async def find_exec_run(run: str = "", name: str = "", newest: bool = False) -> ExecRunView:
+        """Return the latest attempt of a command: of a run, of the last with a name, or of this machine's newest."""
+        if newest:
+            found = _find_newest(node)
+        elif run:
+            found = _get_run(node, run)
+        else:
+            found = _find_named(node, name)
         if found is None:
             return ExecRunView("", "", "", is_own=False)
         return _describe(node, node.runs.get_original(found))
 
 
+def _find_need(node: Node, run: Run) -> str:
+    """Return why a run could not end without this machine, apart from its files, or ""."""
+    spec = run.specs[STEP]
+    if not any(_could_run(node, peer, run) for peer in node.members.find_with_role("work") if peer != node.me):
+        return "no other one that is online can run the command"
+    voters = node.finality.voters
+    others = [voter for voter in voters if voter != node.me and node.finality.is_reachable(voter)]
+    if spec.state and node.me in voters and not is_quorum(voters, others):
+        return f"the state {spec.state} needs its vote"
+    return ""
+
+
+def _could_run(node: Node, peer: PeerId, run: Run) -> bool:
+    capacity = node.capacity
+    spec = run.specs[STEP]
+    if not node.members.is_online(peer) or not capacity.get_slots(peer) or capacity.is_draining(peer):
+        return False
+    if capacity.get_policy_rejection(peer, capacity.get_task_facts(run, spec)):
+        return False
+    return capacity.offers(peer, spec.labels)
+
+
+def _is_command(run: Run) -> bool:
+    return run.origin is not None and run.origin.file[1].startswith("exec/") and STEP in run.specs
+
+
+def _get_schedule(run: Run) -> str:
+    key = run.origin.trigger_key if run.origin else None
+    return key.workflow if key else ""
+
+
+def _get_owner(node: Node, run: Run) -> PeerId:
+    return node.runs.get_owners(run)[-1]
+
+
 def _get_run(node: Node, run_id: str) -> Run:
     run = node.runs.get(RunId(run_id))
-    if run is None or run.origin is None or not run.origin.file[1].startswith("exec/") or STEP not in run.specs:
+    if run is None or not _is_command(run):
         raise NotFound(
             f"{run_id} is not a run of `coterie exec`", "for other runs, use `coterie watch` or `coterie rerun`"
         )
@@ -92,14 +137,30 @@ def _get_time_ms(run: Run) -> int:
     return run.origin.submitted_ms if run.origin else 0
 
 
+def _find_newest(node: Node) -> Run | None:
+    """A command that the user has just typed must not give way to a schedule, which starts at any time."""
+    own = [
+        run for run in node.runs.all if _is_command(run) and not run.invalidation and _get_owner(node, run) == node.me
+    ]
+    typed = [run for run in own if not _get_schedule(run)]
+    return max(typed or own, key=_get_time_ms, default=None)
+
+
 def _find_named(node: Node, name: str) -> Run | None:
-    """Any submitter can use a name. As with state, one that may only submit has names of its own."""
+    """Any submitter can use a name. As with state, one that may only submit has names of its own.
+
+    The name of a schedule stands only for the runs of that schedule, although other commands can share its state.
+    """
     file = name_workflow_file(name)
     runs = [run for run in node.runs.all if name and run.origin and run.origin.file[1] == file and not run.origin.rerun]
+    registration = node.coterie.registrations.get(name)
+    if registration is not None and registration.op.schedules:
+        registrar = registration.header.author
+        runs = [run for run in runs if _get_schedule(run) == name and _get_owner(node, run) == registrar]
     for run in sorted(runs, key=_get_time_ms, reverse=True):
         if not run.invalidation and node.runs.get_state_access(run, name).address.private_owner in (None, node.me):
             return run
-    if name in node.coterie.registrations:
+    if registration is not None:
         raise NotFound(f"{name} has no run of `coterie exec` yet", "see: coterie workflow registered")
     return None
 
@@ -108,5 +169,5 @@ def _describe(node: Node, first: Run) -> ExecRunView:
     runs = node.runs
     reruns = [run for run in runs.all if run.origin and run.origin.rerun and runs.get_original(run) is first]
     latest = max(filter(runs.is_faithful_rerun, reruns), key=get_run_attempt, default=first)
-    key = first.origin.trigger_key if first.origin else None
-    return ExecRunView(latest.id, first.id, key.workflow if key else "", runs.get_owners(first)[-1] == node.me)
+    owner = _get_owner(node, first)
+    return ExecRunView(latest.id, first.id, _get_schedule(first), owner == node.me, node.members.get_name(owner))

@@ -22,8 +22,10 @@ def resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) ->
     return labels
 
 
-def count_slots(members: "Sequence[MemberDocument]", labels: Sequence[str], texts: Sequence[str]) -> int:
-    """Return at least 1, because an offline or paused machine can return. Raise UserError if none matches."""
+def select_machines(
+    members: "Sequence[MemberDocument]", labels: Sequence[str], texts: Sequence[str]
+) -> "list[MemberDocument]":
+    """Return those that could run a command, even if they are offline or paused. Raise UserError if there are none."""
     workers = [member for member in members if "work" in member["roles"] and _may_get_slots(member)]
     matching = [member for member in workers if count_member_slots({**member, "state": "alive", "slots": 1}, labels)]
     if not matching:
@@ -33,7 +35,20 @@ def count_slots(members: "Sequence[MemberDocument]", labels: Sequence[str], text
     if not current:
         names = ", ".join(member["name"] for member in matching)
         raise UserError(f"the machines that could run this have a release before 0.6.0: {names}", "upgrade one of them")
-    return max(1, sum(count_member_slots(member, labels) for member in current))
+    return current
+
+
+def count_slots(machines: "Sequence[MemberDocument]", labels: Sequence[str]) -> int:
+    """Return at least 1, because an offline or paused machine can return."""
+    return max(1, sum(count_member_slots(member, labels) for member in machines))
+
+
+def name_outdated(machines: "Sequence[MemberDocument]") -> str:
+    """Name the machines that would take a command now, if none of them reads version 2 of its formats."""
+    available = [member for member in machines if member["slots"] and not _is_away(member)] or machines
+    if any(member.get("version", "") not in (*OLDER_RELEASES, "0.6") for member in available):
+        return ""
+    return ", ".join(member["name"] for member in available)
 
 
 def _is_away(member: "MemberDocument") -> bool:

@@ -36,6 +36,7 @@ class Options:
     batch_size: int | None
     retries: int
     timeout: float | None
+    stdin: bool = False
 
     @property
     def has_items(self) -> bool:
@@ -53,6 +54,8 @@ class Options:
             raise UserError(f"{self.name!r} is not a valid name", STATE_NAME_RULE)
         if self.has_items and self.state:
             raise UserError("--state has one writer, so it cannot be used with items", "return files with --output")
+        if self.stdin and (self.has_items or self.cron is not None):
+            raise UserError("--stdin is for one command that runs once", "put the input in a file, or use --each -")
         if self.has_items:
             _require_items_as_data(self.arguments)
         elif self.jobs or self.rate or self.batch_size:

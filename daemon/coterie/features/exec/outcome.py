@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
+from coterie.features.exec.invocation import WARNINGS_OUTPUT
 from coterie.features.exec.records import Destination
 from coterie.formats.humanize import format_count, format_names, truncate_to_line
 from coterie.formats.map_progress import TEXT_CHARS_MAX
@@ -33,6 +34,10 @@ def format_resume(run: str) -> str:
     return f"coterie exec --resume {run[:RUN_CHARS_SHOWN]}"
 
 
+def format_output(run: str) -> str:
+    return f"coterie output {run[:RUN_CHARS_SHOWN]}"
+
+
 def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scratch: Path) -> int:
     artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
     failures: list[Failure] = []
@@ -46,6 +51,8 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         has_all_files = _report_files(files, run)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
+    for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
+        print_message(f"warning: {warning}")
     if run["status"] == "success" and not failures:
         return 0 if has_all_files else 1
     code = run["jobs"][0]["outputs"].get("exit_code", "")
@@ -66,17 +73,16 @@ def _report_files(files: "LocalFiles", run: "RunDocument") -> bool:
     """Return whether all were written."""
     _print_some([f"error: {problem}" for problem in files.problems])
     has_failed = run["status"] != "success"
-    resume = format_resume(run["run"])
-    retry = " and retry the failures" if has_failed else ""
+    output = format_output(run["run"])
     if files.replaced and has_failed:
         print_message(f"warning: the run did not succeed, but has replaced {format_names(files.replaced)}")
-        print_message("hint: to get an earlier run's files back, find it in `coterie list`, and use --resume")
+        print_message("hint: to get an earlier run's files back, find it in `coterie list`, and use `coterie output`")
     if files.changed:
         print_message(f"error: files that were changed locally were kept: {format_names(files.changed)}")
-        print_message(f"hint: to replace them{retry}, run: {resume} --force")
+        print_message(f"hint: to replace them, run: {output} --force")
     if files.unnamed:
         print_message(f"error: files outside the --output directories were not written: {format_names(files.unnamed)}")
-        print_message(f"hint: to get them{retry}, name the directory in their paths: {resume} --output DIR")
+        print_message(f"hint: to get them, name the directory in their paths: {output} --output DIR")
     return not (files.problems or files.changed or files.unnamed)
 
 

@@ -1,4 +1,4 @@
-"""One use of `coterie exec`: it starts, schedules or resumes a run, and sees it to its end."""
+"""One use of `coterie exec` or `coterie output`: it starts, schedules, resumes or reads a run."""
 
 import os
 import threading
@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 from coterie.cli.render.formatting import format_local_time
 from coterie.cli.render.output import print_for_scripts, print_json, print_message, print_success
+from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
+from coterie.features.exec.independence import secure_inputs
 from coterie.features.exec.options import Options
-from coterie.features.exec.outcome import DeliveryOptions, conclude, format_resume
+from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output, format_resume
 from coterie.features.exec.records import Destination, read_record, write_record
-from coterie.features.exec.watching import secure_inputs, wait_for_run, wait_until_stopped
-from coterie_protocols.errors import UserError
+from coterie.features.exec.watching import is_stopping, wait_for_run, wait_until_stopped
+from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
@@ -34,6 +36,15 @@ class Session:
     scratch: Path
 
     def start(self, options: Options) -> int:
+        from coterie.features.exec.standard_input import warn_about_unsent_input
+
+        has_warned = warn_about_unsent_input(options)
+        code = self._submit(options)
+        if not has_warned:  # the program before this one in a pipeline may have been slow to start
+            warn_about_unsent_input(options)
+        return code
+
+    def _submit(self, options: Options) -> int:
         from coterie.features.exec.submission import Submission
 
         submission = Submission(self.client, options, self.scratch)
@@ -48,10 +59,11 @@ class Session:
         run = self.client.submit(request)
         if options.outputs:
             write_record(f"run {run['run']}", self.delivery.destination)
+        state_name = options.name if options.state else None
         if self.detach:
-            secure_inputs(self.client, run["run"])
+            secure_inputs(self.client, run["run"], state_name)
         elif request["artifacts"]:
-            threading.Thread(target=secure_inputs, args=(self.client, run["run"]), daemon=True).start()
+            threading.Thread(target=secure_inputs, args=(self.client, run["run"], state_name), daemon=True).start()
         return self._finish(run)
 
     def _register(self, name: str, request: dict[str, Any]) -> int:
@@ -62,24 +74,59 @@ class Session:
         next_at = registration["schedules"][0]["next_at"]
         outlook = f"its next run is at {format_local_time(next_at)}" if next_at else "no date matches its schedule"
         print_success(f"scheduled {name} with the current files; {outlook}")
-        print_message(f"for its latest output: coterie exec --resume {name}")
+        print_message(f"for its latest output: coterie output {name}")
         print_message(f"to stop it: coterie workflow unregister {name}")
         return 0
 
     def resume(self, target: str) -> int:
-        from coterie.cli.runs.targets import find_run_with, get_target_id
-
-        named: ExecRunDocument = self.client.get("/v1/exec", name=target)
-        found: ExecRunDocument = named
-        if not named["run"]:
-            _, document = find_run_with(self.client, target)
-            found = self.client.get("/v1/exec", run=get_target_id(document))
+        named = self._find_named(target)
+        found = named or self._find_run(target)
         run = self.client.run(found["run"])
-        if not named["run"] and run["status"] in ("failure", "cancelled"):
-            wait_until_stopped(self.client, run["run"])
+        if named is None and run["status"] in ("failure", "cancelled"):
+            wait_until_stopped(self.client, run)
             run = self.client.rerun(run["run"], {"failed": True})
         delivery = replace(self.delivery, destination=self._find_destination(found))
         return replace(self, delivery=delivery)._finish(run)
+
+    def read(self, target: str | None, *, follow: bool) -> int:
+        """Deliver a run. This changes nothing in the coterie, so Ctrl-C does not cancel the run either."""
+        found = self._find(target)
+        run = self.client.run(found["run"])
+        short_id = run["run"][:RUN_CHARS_SHOWN]
+        if follow:
+            run = wait_for_run(self.client, run["run"])
+        if run["status"] not in RUN_FINISHED or is_stopping(run):
+            raise TryLater(f"run {short_id} has not finished", f"to wait for it: {format_output(short_id)} --follow")
+        if target is None or run["status"] != "success":
+            print_message(f"run {short_id} ({run['workflow']}): {run['status']}; for its log: coterie logs {short_id}")
+        delivery = replace(self.delivery, destination=self._find_destination(found))
+        return conclude(self.client, run, delivery, self.scratch)
+
+    def _find(self, target: str | None) -> "ExecRunDocument":
+        if target is None:
+            return self._find_newest()
+        return self._find_named(target) or self._find_run(target)
+
+    def _find_named(self, name: str) -> "ExecRunDocument | None":
+        found: ExecRunDocument = self.client.get("/v1/exec", name=name)
+        if not found["run"]:
+            return None
+        if not found["is_own"]:
+            print_message(f"the latest run of {name} is a command of {found.get('owner', 'another machine')}")
+        return found
+
+    def _find_run(self, target: str) -> "ExecRunDocument":
+        from coterie.cli.runs.targets import find_run_with, get_target_id
+
+        _, document = find_run_with(self.client, target)
+        found: ExecRunDocument = self.client.get("/v1/exec", run=get_target_id(document))
+        return found
+
+    def _find_newest(self) -> "ExecRunDocument":
+        found: ExecRunDocument = self.client.get("/v1/exec", newest=True)
+        if not found["run"]:
+            raise NotFound("this machine has not started a command yet", "name a run of `coterie list`, or a schedule")
+        return found
 
     def _find_destination(self, found: "ExecRunDocument") -> Destination:
         if self.delivery.destination.outputs or not found["is_own"]:
@@ -97,7 +144,7 @@ class Session:
                 print_json(run)
             else:
                 print_for_scripts(run_id)
-            print_success(f"submitted the command; for its output: {format_resume(run_id)}")
+            print_success(f"submitted the command; for its output: {format_output(run_id)} --follow")
             return 0
         try:
             print_message(f"waiting for run {run_id[:RUN_CHARS_SHOWN]}")
@@ -106,10 +153,10 @@ class Session:
             self.client.cancel(run_id, "it was interrupted")
             print_message(f"cancelled; to continue: {format_resume(run_id)}")
             if self.delivery.failed_file is not None:  # its list is of use only with the other items' output
-                wait_until_stopped(self.client, run_id)
-                conclude(self.client, self.client.run(run_id), self.delivery, self.scratch)
+                run = wait_until_stopped(self.client, self.client.run(run_id))
+                conclude(self.client, run, self.delivery, self.scratch)
             return INTERRUPTED
         except UserError as error:
-            error.hint = f"the run continues; for its output: {format_resume(run_id)}"
+            error.hint = f"the run continues; for its output: {format_output(run_id)} --follow"
             raise
         return conclude(self.client, run, self.delivery, self.scratch)

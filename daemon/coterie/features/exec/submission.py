@@ -1,6 +1,7 @@
 """Uploads the files of a command, and builds the request that submits or registers it."""
 
 import os
+import shlex
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -15,14 +16,16 @@ from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits
 from coterie.features.exec.invocation import (
     PLACEHOLDER,
     SEED_ARTIFACT,
+    STDIN_ARTIFACT,
     STEP,
     Invocation,
     name_inputs,
     name_workflow_file,
 )
 from coterie.features.exec.items import read_items, require_item_count
-from coterie.features.exec.machines import count_slots, resolve_labels
-from coterie.features.exec.options import Options
+from coterie.features.exec.machines import count_slots, name_outdated, resolve_labels, select_machines
+from coterie.features.exec.options import Options, is_within
+from coterie.features.exec.standard_input import pack_stdin
 from coterie.features.exec.tree import LocalTree, append_to_source, open_zip
 from coterie.features.exec.workflow import SCHEDULED_ITEMS_DIR, WorkflowBuilder
 from coterie_protocols.errors import UserError
@@ -40,7 +43,7 @@ class Submission:
         self._source = scratch / "source.tar"
         self._archive = scratch / "input.zip"
         self._artifacts: dict[str, str] = {}
-        self._tree = LocalTree([*options.outputs, *filter(None, [options.state])])
+        self._tree = LocalTree(options.outputs, options.state)
         self._included = self._tree.match_files("--include", options.include)
         self._files = self._tree.match_files("--each-file", options.each_file)
         require_item_count(self._files)
@@ -49,7 +52,11 @@ class Submission:
         self.items = list(map(self._tree.to_item, self._files)) if options.each is None else read_items(options.each)
         members = client.members()["members"]
         labels = resolve_labels(members, options.on)
-        self._slots = count_slots(members, labels, options.on)
+        machines = select_machines(members, labels, options.on)
+        self._slots = count_slots(machines, labels)
+        self._outdated = name_outdated(machines)
+        _check_release(options, self._outdated)
+        _warn_about_discarded_state(options)
         self._secret_fields = _read_secrets(client, options.secret)
         secrets = [text.partition("=")[0] for text in options.secret]
         self._builder = WorkflowBuilder(
@@ -71,6 +78,8 @@ class Submission:
             timeout_s=options.timeout,
             rate=options.rate or 0.0,
             has_input_files=bool(self._files) and not options.cron,
+            state="" if self._outdated else options.state or "",
+            has_stdin=options.stdin,
         )
 
     def upload(self) -> dict[str, Any]:
@@ -79,6 +88,10 @@ class Submission:
         else:
             self._tree.pack_source(self._source, self._included, self._files)
         text = self._upload_items() if self._options.has_items else self._upload_seed()
+        if self._options.stdin:
+            with open_zip(self._archive) as archive:
+                pack_stdin(archive)
+            self._upload_archive(STDIN_ARTIFACT)
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
         if not self._options.cron:
             git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies
@@ -127,15 +140,46 @@ class Submission:
         state = self._options.state
         if not state:
             return self._builder.build_single("", has_seed=False)
-        files = self._tree.list_files(state)
+        directory = Path(state)
+        has_seed = directory.is_dir() and any(directory.iterdir())
         name = self._options.name
-        text = self._builder.build_single(self._tree.to_name(state), has_seed=bool(files) and not name)
-        if files and name:
-            _seed_named_state(self._client, name, Path(state))
-        elif files:
-            self._tree.pack_files(self._archive, files)
+        text = self._builder.build_single(self._tree.to_name(state), has_seed=has_seed and not name)
+        if name:
+            _seed_named_state(self._client, name, directory if has_seed else None)
+        elif has_seed:
+            self._pack_seed(state)
             self._upload_archive(SEED_ARTIFACT)
         return text
+
+    def _pack_seed(self, state: str) -> None:
+        from coterie.features.exec.seed import pack_seed  # slow to import
+
+        if self._outdated:
+            self._tree.pack_files(self._archive, self._tree.list_files(state))
+        else:
+            pack_seed(Path(state), self._archive)
+
+
+def _check_release(options: Options, outdated: str) -> None:
+    if not outdated:
+        return
+    problem = f"the machines that can run this now have a release before 0.7.0: {outdated}"
+    if options.stdin:
+        raise UserError(f"--stdin cannot be used, because {problem}", "upgrade one of them, or put the input in a file")
+    if options.state:
+        print_message(f"warning: {problem}")
+        print_message("a stop loses the command's earlier output, and what it saves at shutdown; upgrade one of them")
+
+
+def _warn_about_discarded_state(options: Options) -> None:
+    state = options.state
+    if not state or options.name or is_within(state, options.outputs):
+        return
+    rest = ", apart from its --output," if any(is_within(name, [state]) for name in options.outputs) else ""
+    print_message(
+        f"warning: the state {state}{rest} is deleted when the command succeeds; "
+        f"add --output {shlex.quote(state)} to get it back, or --name NAME to keep it for the next run"
+    )
 
 
 def _refuse_expanded_pattern(options: Options) -> None:
@@ -156,15 +200,18 @@ def _warn_about_inline_code(options: Options) -> None:
             )
 
 
-def _seed_named_state(client: Client, name: str, directory: Path) -> None:
-    from coterie.features.state.named.directories import upload_directory
-
+def _seed_named_state(client: Client, name: str, seed: Path | None) -> None:
     existing: NamedStateDocument = client.get("/v1/state", name=name)
     if existing["versions"] or existing["writer"]:
-        print_message(f"the state {name} exists, so the local {directory} is not used")
+        unused = f", so the local {seed} is not used" if seed else ""
+        print_message(f"the state {name} exists, and will be restored{unused}")
+    elif seed is None:
+        print_message(f"the state {name} is new, and starts empty")
     else:
-        upload_directory(client, {"name": name, "only_if_new": True}, directory)
-        print_message(f"the state {name} is new, and starts from the local {directory}")
+        from coterie.features.state.named.directories import upload_directory
+
+        upload_directory(client, {"name": name, "only_if_new": True}, seed)
+        print_message(f"the state {name} is new, and starts from the local {seed}")
 
 
 def _read_crons(options: Options) -> Sequence[str]:

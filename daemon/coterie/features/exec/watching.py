@@ -10,15 +10,14 @@ from coterie.cli.render.log_blocks import split_lines
 from coterie.cli.render.output import get_terminal_width, print_message, supports_color
 from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
-from coterie.cli.workflow.copies import STAY_ONLINE, wait_for_copy
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import quote_segment
-from coterie.features.exec.invocation import FIRST_LINE, LAST_LINE, STEP
+from coterie.features.exec.invocation import STEP
+from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.log_lines import TIMESTAMP_CHARS
+from coterie.system.stop_times import DAEMON_STOP_S_MAX
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.features.exec.documents import InputCopiesDocument
     from coterie.formats.documents import MapDocument, RunDocument
 
 BAR_CHARS: Final = 24
@@ -27,22 +26,11 @@ QUIET_S: Final = 3.0
 LINE_INTERVAL_S: Final = 30.0
 """How often progress is printed without a terminal."""
 LOG_END_S_MAX: Final = 30.0
-STOP_S_MAX: Final = 30.0
-COPY_S_MAX: Final = 7200.0
-_NOTICES: Final = ("Waiting for ", "State restored", "##[warning]")
+STOP_POLL_S: Final = 0.25
+_WARNING: Final = "##[warning]"
+_NOTICES: Final = ("Waiting for ", "State ", "The state ", "The job has no saved state", "The job starts without")
+"""How the lines begin that say where a command's state comes from."""
 _SAVE: Final = re.compile(r"State (\S+ )?saved: ")
-
-
-def secure_inputs(client: Client, run: str) -> None:
-    """Give the run's files to other machines, and say whether this one is still needed."""
-    try:
-        copies: InputCopiesDocument = client.post(f"/v1/exec/{quote_segment(run)}/copies", timeout_s=COPY_S_MAX)
-        if not copies["is_copied"]:
-            print_message(STAY_ONLINE)
-        elif wait_for_copy(client, run):
-            print_message("other machines have the run's files, so this one may go offline")
-    except UserError as error:
-        print_message(f"{STAY_ONLINE}: {error.message}")
 
 
 def wait_for_run(client: Client, run: str) -> "RunDocument":
@@ -54,23 +42,27 @@ def wait_for_run(client: Client, run: str) -> "RunDocument":
             version, document = follower.wait_for_change(version, POLL_INTERVAL_S)
             display.update(document)
             if follower.is_finished(document):
+                document = wait_until_stopped(client, document)
                 display.wait_for_log()
                 return document
     finally:
         display.clear()
 
 
-def wait_until_stopped(client: Client, run: str) -> None:
-    """Let the jobs of a cancelled run save what they have finished. The run is final once all have stopped."""
-    follower = RunFollower(client, run, until_final=True)
-    deadline = time.monotonic() + STOP_S_MAX
-    version = 0
-    while (
-        follower.run.get("finality") == "provisional"
-        and not follower.run["missing_voters"]
-        and time.monotonic() < deadline
-    ):
-        version, _ = follower.wait_for_change(version, POLL_INTERVAL_S)
+def is_stopping(run: "RunDocument") -> bool:
+    """A cancelled run ends at once, but its jobs have yet to save and to store what they have finished."""
+    attempts = (attempt for job in run["jobs"] for attempt in job.get("attempts", ()))
+    return run["status"] == "cancelled" and any(attempt["status"] == "running" for attempt in attempts)
+
+
+def wait_until_stopped(client: Client, run: "RunDocument") -> "RunDocument":
+    deadline = time.monotonic() + DAEMON_STOP_S_MAX
+    if is_stopping(run):
+        print_message("waiting for the cancelled run to stop")
+    while is_stopping(run) and time.monotonic() < deadline:
+        time.sleep(STOP_POLL_S)  # the stream of a run's events can end with the run
+        run = client.run(run["run"])
+    return run
 
 
 class _Display:
@@ -132,12 +124,13 @@ class _Display:
         try:
             for line in split_lines(self._client.log(run, STEP, attempt, follow=True)):
                 text = line[TIMESTAMP_CHARS:]
-                if attempt != self._attempt or text == LAST_LINE:
+                if attempt != self._attempt:
                     return
-                if text.startswith(_NOTICES) or (is_command and not _SAVE.match(text)):
-                    shown = strip_control_sequences(text.removeprefix("##[warning]"), supports_color(sys.stderr))
+                if text in (FIRST_LINE, LAST_LINE):
+                    is_command = text == FIRST_LINE
+                elif (is_command or text.startswith((_WARNING, *_NOTICES))) and not _SAVE.match(text):
+                    shown = strip_control_sequences(text.removeprefix(_WARNING), supports_color(sys.stderr))
                     sys.stderr.write(f"{shown}\n")
-                is_command |= text == FIRST_LINE
         except UserError as error:
             print_message(f"cannot show the command's messages: {error.message}")
 

@@ -14,10 +14,19 @@ from coterie.engine.distributed.batch_jobs import (
     sanitize_name,
 )
 from coterie.engine.distributed.division import Division, name_batch
-from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, Invocation
+from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, WARNINGS_OUTPUT, Invocation
+from coterie.features.exec.options import is_within
 from coterie.formats.generated_steps import RUN_MODULE
+from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX, STATE_ACTION, STATE_LABEL
+from coterie_protocols.names import (
+    BATCH_SUFFIX,
+    COMMAND_LABEL,
+    ITEMS_SUFFIX,
+    SAVE_AFTER_STOP,
+    STATE_ACTION,
+    STATE_LABEL,
+)
 
 INVOCATION_BYTES_MAX: Final = 64 * 1024
 JOB_MINUTES: Final = 10 * 365 * 24 * 60
@@ -40,15 +49,30 @@ class WorkflowBuilder:
     crons: Sequence[str]
 
     def build_single(self, state: str, has_seed: bool) -> str:
+        """`state` is relative to the source tree. The invocation has it too, unless it is for machines of 0.6.0."""
         steps: list[object] = [_CHECKOUT, PREPARE_ENGINE]
         if has_seed:  # first, so that a restored save replaces it, and no save has a part of it
-            steps.append({"name": "Seed the state", "run": f"{_PROGRAM} seed"})
+            steps.append(self._build_step("Seed the state", "seed-tree" if self.invocation.state else "seed"))
         if state:
-            if sanitize_name(state) != state:
-                raise UserError(f"--state cannot be {state!r}", "use a plain name")
-            name = {"name": self.name} if self.name else {}
-            steps.append({"uses": f"{STATE_ACTION}@v1", "with": {"path": f"./{state}", "every": SAVE_INTERVAL, **name}})
-        return self._encode({STEP: self._build_job([*steps, self._build_command("single")], "exit_code")})
+            steps.append(self._build_state_step(state))
+        steps.append(self._build_command("single"))
+        if self.invocation.state:
+            store = self._build_step("Store the output so far", "store")
+            steps.append({**store, "if": "cancelled() && steps.state.outcome == 'success'"})
+        return self._encode({STEP: self._build_job(steps, "exit_code", WARNINGS_OUTPUT, CLEAN_EXIT_OUTPUT)})
+
+    def _build_state_step(self, state: str) -> Document:
+        if sanitize_name(state) != state:
+            raise UserError(f"--state cannot be {state!r}", "use a plain name")
+        inputs = {"path": f"./{state}", "every": SAVE_INTERVAL}
+        if self.name:
+            inputs["name"] = self.name
+        invocation = self.invocation
+        if invocation.state:
+            names = [name for name in invocation.outputs if not is_within(name, [invocation.state])]
+            inputs[OUTPUTS_INPUT] = escape_expressions(json.dumps([f"{invocation.directory}/{name}" for name in names]))
+            inputs[SAVE_AFTER_STOP] = "true"
+        return {"id": "state", "uses": f"{STATE_ACTION}@v1", "with": inputs}
 
     def build_map(self, division: Division) -> str:
         count = {"id": "step", "run": f'echo total={sum(division.sizes)} >>"$GITHUB_OUTPUT"'}
@@ -73,24 +97,26 @@ class WorkflowBuilder:
     def _title(self) -> str:
         return sanitize_name(shlex.join(self.invocation.arguments))[:TITLE_CHARS_MAX]
 
-    def _build_command(self, role: str) -> Document:
-        invocation = escape_expressions(json.dumps(self.invocation._asdict()))
+    def _build_step(self, name: str, role: str) -> Document:
+        invocation = escape_expressions(self.invocation.encode())
         if len(invocation) > INVOCATION_BYTES_MAX:
             problem = f"the command and its variables have more than {INVOCATION_BYTES_MAX} bytes"
             raise UserError(problem, "put them in a script, or pass the arguments with --each")
-        env = {name: "${{ secrets." + name + " }}" for name in self.secrets}
-        return {
-            "id": "step",
-            "name": self._title,
-            "run": f"{_PROGRAM} {role}",
-            "env": {**env, INVOCATION_VARIABLE: invocation},
-        }
+        return {"name": name, "run": f"{_PROGRAM} {role}", "env": {INVOCATION_VARIABLE: invocation}}
 
-    def _build_job(self, steps: list[object], output: str) -> Document:
+    def _build_command(self, role: str) -> Document:
+        step = self._build_step(self._title, role)
+        secrets = {name: "${{ secrets." + name + " }}" for name in self.secrets}
+        return {**step, "id": "step", "env": secrets | step["env"]}
+
+    def _build_job(self, steps: list[object], *outputs: str) -> Document:
+        labels = ["self-hosted", *map(sanitize_name, self.labels), STATE_LABEL]
+        if self.invocation.version > 1:
+            labels.append(COMMAND_LABEL)
         return {
-            "runs-on": ["self-hosted", *map(sanitize_name, self.labels), STATE_LABEL],
+            "runs-on": labels,
             "timeout-minutes": JOB_MINUTES,
-            "outputs": {name: "${{ steps.step.outputs." + name + " }}" for name in (output, "problem")},
+            "outputs": {name: "${{ steps.step.outputs." + name + " }}" for name in (*outputs, "problem")},
             "steps": steps,
         }
 

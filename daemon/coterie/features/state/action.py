@@ -2,13 +2,20 @@
 
 import os
 import re
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_input, get_required_input
+from coterie.actions.runner.built_in.action import (
+    ActionCall,
+    ActionFailed,
+    get_boolean_input,
+    get_input,
+    get_required_input,
+)
 from coterie.actions.runner.built_in.container_runtime import PYTHON as CONTAINER_PYTHON
 from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.jobs.contexts import JobAttempt, build_needs_context
@@ -16,15 +23,14 @@ from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
 from coterie.actions.sandbox.hosted_paths import HOSTED_HOME
 from coterie.actions.sandbox.image_programs import has_image_path
 from coterie.features.state import request
-from coterie.features.state.database import StateDatabase
+from coterie.features.state.contents import Contents, SingleTree
 from coterie.features.state.keeper import Keeper, NamedKeeper
+from coterie.features.state.orderly_stop import OrderlyStop
 from coterie.features.state.saver import CONTAINERS_HINT, CONTAINERS_PROBLEM, Saver
 from coterie.features.state.saves import hash_json
-from coterie.features.state.snapshots import Snapshot, StateDirectory
+from coterie.features.state.snapshots import StateDirectory
 from coterie.formats.quantities import parse_duration_s
-from coterie.system.disk import DISK_FULL_ERRNOS, DISK_FULL_HINT, DiskFailed
-from coterie_protocols.errors import BadMessage
-from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
+from coterie_protocols.names import SAVE_AFTER_STOP, STATE_NAME_PATTERN, STATE_NAME_RULE
 
 INTERVAL_S_MIN: Final = 1.0
 _CONTAINER_COMMAND: Final = f'#!/bin/sh\nexec {CONTAINER_PYTHON} -I -m {request.__name__} "$@"\n'
@@ -37,22 +43,46 @@ def identify_job(attempt: JobAttempt) -> str:
 
 async def run_state_step(call: ActionCall, job: RunningJob, keeper: Keeper) -> None:
     """Raise ActionFailed, or UserError if another machine should try."""
-    interval_s = _read_interval(call, job)
-    path = _read_path(call)
-    job.state_directory = path
-    if isinstance(keeper, NamedKeeper):
-        job.cleanup.push_async_callback(_end_turn, job, keeper)
-    directory = await restore_directory(call, job, keeper, path)
-    # Saving starts only now. After a failed restore, it would replace the state by an empty one.
-    saver = Saver(keeper, directory, call.processes, job)
-    listener = listen_to_job(call, request.SOCKET_VARIABLE, {"coterie": _CONTAINER_COMMAND})
-    await job.cleanup.enter_async_context(listener)
-    job.nursery.start_soon(saver.serve, listener)
-    if isinstance(keeper, NamedKeeper):
-        job.on_success = partial(saver.save_final, keeper)
-    if interval_s is not None:
+    step = StateStep(call, job, keeper)
+    contents = SingleTree(step.directory)
+    await restore_contents(call, keeper, contents)
+    await step.start_saving(contents)
+
+
+class StateStep:
+    """The constructor checks the inputs, and creates the directory. It raises ActionFailed."""
+
+    def __init__(self, call: ActionCall, job: RunningJob, keeper: Keeper) -> None:
+        self._call = call
+        self._job = job
+        self._keeper = keeper
+        self._interval_s = _read_interval(call, job)
+        self._saves_after_stop = get_boolean_input(call, SAVE_AFTER_STOP)
+        if self._saves_after_stop and self._interval_s is None:
+            raise ActionFailed(f"`{SAVE_AFTER_STOP}` needs `every`; add `every: 5m`, for example")
+        job.state_directory = _read_path(call)
+        self.directory = create_directory(call, job, job.state_directory)
+        if isinstance(keeper, NamedKeeper):
+            job.cleanup.push_async_callback(_end_turn, job, keeper)
+
+    async def start_saving(self, contents: Contents, is_stopping: Callable[[], bool] = lambda: False) -> None:
+        """The `contents` must have been restored. A save would otherwise replace the state by an empty one."""
+        job = self._job
+        saver = Saver(self._keeper, contents, self._call.processes, job, is_stopping)
+        listener = listen_to_job(self._call, request.SOCKET_VARIABLE, {"coterie": _CONTAINER_COMMAND})
+        await job.cleanup.enter_async_context(listener)
+        if isinstance(self._keeper, NamedKeeper):
+            job.on_success = partial(saver.save_final, self._keeper)
+        if self._interval_s is None:
+            job.nursery.start_soon(saver.serve, listener)
+            return
         job.last_look = LastLook(job.steps)
-        job.nursery.start_soon(saver.save_periodically, interval_s, job.last_look)
+        if self._saves_after_stop:
+            stop = OrderlyStop(saver, self._call.processes, job, job.last_look)
+            job.nursery.start_soon(stop.run, listener, self._interval_s)
+        else:
+            job.nursery.start_soon(saver.serve, listener)
+            job.nursery.start_soon(saver.save_periodically, self._interval_s, job.last_look)
 
 
 async def _end_turn(job: RunningJob, keeper: NamedKeeper) -> None:
@@ -68,7 +98,7 @@ def read_name(call: ActionCall) -> str:
     return name
 
 
-async def restore_directory(call: ActionCall, job: RunningJob, keeper: Keeper, path: Path) -> StateDirectory:
+def create_directory(call: ActionCall, job: RunningJob, path: Path) -> StateDirectory:
     root = call.workspace.root
     names = path.relative_to(root).parts
     directory = StateDirectory(root, names, trio.from_thread.check_cancelled, is_shared=job.has_containers())
@@ -77,12 +107,15 @@ async def restore_directory(call: ActionCall, job: RunningJob, keeper: Keeper, p
     except OSError as error:
         problem = f"cannot create the directory {get_input(call, 'path')}: {error.strerror}"
         raise ActionFailed(f"{problem}; no part of `path` may be a file or a link") from None
-    outcome = await keeper.restore(partial(_unpack, directory), call.write)
+    return directory
+
+
+async def restore_contents(call: ActionCall, keeper: Keeper, contents: Contents) -> None:
+    outcome = await contents.restore(keeper, call.write)
     call.write(outcome.message)
     if outcome.warning:
         call.warn(outcome.warning)
     call.outputs["restored"] = str(outcome.is_new).lower()
-    return directory
 
 
 def _read_interval(call: ActionCall, job: RunningJob) -> float | None:
@@ -117,12 +150,3 @@ def _read_path(call: ActionCall) -> Path:
         if top != "work" and has_image_path(workspace.image_root, f"{HOSTED_HOME}/{top}"):
             raise ActionFailed(f"~/{top} belongs to the job's image, so it cannot be saved; choose another `path`")
     return path
-
-
-async def _unpack(directory: StateDirectory, snapshot: Snapshot, database: StateDatabase) -> None:
-    try:
-        await trio.to_thread.run_sync(directory.restore, snapshot, database)
-    except (BadMessage, OSError) as error:
-        if isinstance(error, OSError) and error.errno in DISK_FULL_ERRNOS:
-            raise DiskFailed("the disk is too full for the job's state", DISK_FULL_HINT) from None
-        raise ActionFailed(f"cannot restore the state: {error}; to start without it, rerun all jobs") from None

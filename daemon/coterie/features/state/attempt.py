@@ -14,6 +14,7 @@ from coterie.features.state.snapshots import Snapshot
 from coterie.features.state.store import Superseded
 from coterie.formats.humanize import format_names
 from coterie.node.ports.network import Unreachable
+from coterie.system.stop_times import JOB_STOP_S_MAX
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import Saved
 from coterie_protocols.names import RUN_CHARS_SHOWN, Cid, PeerId
@@ -57,6 +58,7 @@ class AttemptKeeper:
     async def restore(self, unpack: Unpack, write: Callable[[str], None]) -> Outcome:
         if not self._list_earlier_claims():
             return NEW_STATE
+        await self._wait_for_cancelled_attempts(write)
         deadline = trio.current_time() + HOLDERS_WAIT_S_MAX
         awaited: list[PeerId] = []
         while True:
@@ -80,6 +82,24 @@ class AttemptKeeper:
             if is_last_try or not (offers or doubtful):
                 return self._describe_restore(doubtful or [offer.holder for offer in offers[:1]])
             await trio.sleep(SURVEY_INTERVAL_S)
+
+    async def _wait_for_cancelled_attempts(self, write: Callable[[str], None]) -> None:
+        """A rerun can start while the job that it continues is still stopping, and has yet to make its last save."""
+        if not any(map(self._is_stopping, self._lineage[1:])):
+            return
+        write("Waiting for the cancelled job to stop and save its state.")
+        with trio.move_on_after(JOB_STOP_S_MAX), self._node.changes.watch() as changes:
+            while any(map(self._is_stopping, self._lineage[1:])):
+                await anext(changes)
+
+    def _is_stopping(self, slot: Slot) -> bool:
+        run = self._node.runs.get(slot.run)
+        if run is None or slot.task not in run.specs:
+            return False
+        state = self._node.runs.get_task_state(run, slot.task)
+        if state.phase != "claimed" or state.claim is None:
+            return False
+        return state.claim.author == self._node.me or self._node.members.is_online(state.claim.author)
 
     def _list_earlier_claims(self) -> list[tuple[Cid, PeerId]]:
         """Return the other claims of the lineage with their authors, oldest first."""

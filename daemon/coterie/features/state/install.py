@@ -1,19 +1,23 @@
 """Gives this machine's jobs the action, and makes the machine a holder for the others."""
 
 from dataclasses import replace
+from functools import partial
 
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.features.host import FeatureHost
-from coterie.features.state.action import identify_job, read_name, restore_directory, run_state_step
+from coterie.features.state.action import create_directory, identify_job, read_name, restore_contents, run_state_step
 from coterie.features.state.attempt import AttemptKeeper
+from coterie.features.state.command_step import CommandStep, was_left_unclean
+from coterie.features.state.contents import SingleTree
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
 from coterie.features.state.named.install import build_named_keeper, install_named_state
 from coterie.features.state.retention import StateRetention
 from coterie.features.state.saves import Slot
 from coterie.features.state.store import StateStore
 from coterie.features.state.upkeep import StateUpkeep
+from coterie.formats.saved_output import OUTPUTS_INPUT
 from coterie_protocols.names import STATE_ACTION
 
 
@@ -32,8 +36,15 @@ def install(host: FeatureHost) -> None:
 
     async def run_step(call: ActionCall, job: RunningJob) -> None:
         name = read_name(call)
-        keeper = build_named_keeper(named, name, call, job.attempt) if name else build_keeper(call, job.attempt)
-        await run_state_step(call, job, keeper)
+        keeper = build_keeper(call, job.attempt)
+        named_keeper = build_named_keeper(named, name, call, job.attempt) if name else None
+        if OUTPUTS_INPUT not in call.inputs:
+            await run_state_step(call, job, named_keeper or keeper)
+        elif named_keeper is None:
+            await CommandStep(call, job, keeper).run_unnamed()
+        else:
+            is_unclean = partial(was_left_unclean, named.register, job.attempt, name)
+            await CommandStep(call, job, keeper).run_named(named_keeper, is_unclean)
 
     async def read_other(call: ActionCall, job: RunningJob, task: str, directory: str) -> None:
         run = node.runs.get(job.attempt.run)
@@ -43,7 +54,8 @@ def install(host: FeatureHost) -> None:
             keeper = build_keeper(call, other)
             if keeper.has_saved():  # otherwise, it could wait for offline members in vain
                 call = replace(call, write=job.write, warn=job.write)  # its own step has ended
-                await restore_directory(call, job, keeper, call.workspace.temp / directory)
+                contents = SingleTree(create_directory(call, job, call.workspace.temp / directory))
+                await restore_contents(call, keeper, contents)
 
     host.extensions.state_readers.append(read_other)
     host.streams.register(STATE_SERVICE, StateServer(node, store, retention.would_keep, host.is_leaving).handle_stream)

@@ -21,7 +21,7 @@ class Outcome:
     is_new: bool = True
 
 
-NEW_STATE = Outcome("The job has no saved state yet.", is_new=False)
+NEW_STATE = Outcome("The job has no saved state yet, so its state is new.", is_new=False)
 UNCHANGED = Outcome("The state has not changed since its last save.", is_new=False)
 
 

@@ -29,6 +29,7 @@ from coterie.node.ports.tasks import Launcher, Logs, PlanReader, Runner
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.node.transfer.blob_watcher import BlobWatcher
 from coterie.node.transfer.inline_plans import compress_plan
+from coterie.system.stop_times import JOB_STOP_S_MAX
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Role
 from coterie_protocols.effects import (
@@ -106,6 +107,8 @@ class PeerSettings:
     stop_timeout_s: float = 8.0
     finish_timeout_s: float = 3.0
     """The grace period for tasks. The rest of `stop_timeout_s` is for killing them and notifying other peers."""
+    slow_stop_timeout_s: float = JOB_STOP_S_MAX
+    """The further time for tasks that are still stopping after `stop_timeout_s`."""
     artifacts_across_repositories: bool = False
 
 
@@ -420,6 +423,9 @@ class Peer:
                     await self._stop_and_wait(finish=True)
             if not self._idle.is_set():
                 await self._stop_and_wait(finish=False)
+        if self._tasks:  # a job needs its claim and the network for its last save, and the announcement ends both
+            with trio.move_on_after(self._settings.slow_stop_timeout_s):
+                await self._idle.wait()
         self._execute(self.replica.announce_shutdown(self.now()))
 
     async def _stop_and_wait(self, finish: bool) -> None:

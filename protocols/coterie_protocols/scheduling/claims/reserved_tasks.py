@@ -8,9 +8,10 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from coterie_protocols.clock.ops import RULES_V3, Submit, TaskSpec
-from coterie_protocols.names import COMMAND_LABEL, EXPANSION_LABEL, RELEASE_LABEL, STATE_LABEL
+from coterie_protocols.names import EXPANSION_LABEL, RELEASE_LABEL
 from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.authority.ref_scopes import has_branch_authority
+from coterie_protocols.scheduling.named_state.reservation import reserve_state_task
 
 
 def reserve_tasks(run: Submit, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...]:
@@ -19,7 +20,8 @@ def reserve_tasks(run: Submit, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...
     Only approvers claim gates anyway. A debug run also loses fail-fast, which would cancel its paused jobs.
     """
     if run.facts is not None and has_branch_authority(run.facts.ref, run.facts.provenance):
-        tasks = map(_reserve_state_task, tasks)
+        # Release 0.6.0 gives every run of a pull request the named state that its unmerged head has written.
+        tasks = map(reserve_state_task, tasks)
     if run.is_debug:
         tasks = [replace(task, fail_fast=False) for task in tasks]
     is_affected = (
@@ -38,13 +40,6 @@ def reserve_run(run: Submit) -> Submit:
     Release 0.3.0 does not know this kind of reservation, so it must not expand a placeholder.
     """
     return replace(run, tasks=tuple(_add_labels(task, reserves_placeholders=True) for task in run.tasks))
-
-
-def _reserve_state_task(task: TaskSpec) -> TaskSpec:
-    """Release 0.6.0 gives every run of a pull request the named state that its unmerged head has written."""
-    if STATE_LABEL not in task.labels or COMMAND_LABEL in task.labels:
-        return task
-    return replace(task, labels=(*task.labels, COMMAND_LABEL))
 
 
 def _add_labels(task: TaskSpec, reserves_placeholders: bool) -> TaskSpec:

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from coterie_protocols.clock.ops import TaskSpec
-from coterie_protocols.names import STATE_ACTION, STATE_LABEL
+from coterie_protocols.names import SAVE_AFTER_STOP, STATE_ACTION, STATE_LABEL
 from coterie_protocols.workflow.model import PlannedJob
 
 
@@ -18,6 +18,12 @@ def has_state(job: PlannedJob) -> bool:
 
 def reserve_for_state(task: TaskSpec) -> TaskSpec:
     return replace(task, labels=tuple(dict.fromkeys((*task.labels, STATE_LABEL))))
+
+
+def saves_after_stop(job: PlannedJob) -> bool:
+    """Release 0.6.0 has state, but would ignore this input."""
+    steps = (step for step in job.steps if mentions_state([step.uses or ""]))
+    return any(SAVE_AFTER_STOP in map(str.lower, step.with_) for step in steps)
 
 
 def reserve_placeholder(task: TaskSpec) -> TaskSpec:

@@ -19,6 +19,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.scheduling.authority.trust import get_planned_origin
+from coterie_protocols.scheduling.named_state.reservation import reserve_state_task
 from coterie_protocols.workflow.model import (
     DEFAULT_OPTIONS,
     Call,
@@ -42,7 +43,12 @@ from coterie_protocols.workflow.planning.job_images import (
 from coterie_protocols.workflow.planning.job_names import format_job_name
 from coterie_protocols.workflow.planning.matrix_jobs import DEFERRED
 from coterie_protocols.workflow.planning.run_options import matches_matrix, will_run
-from coterie_protocols.workflow.planning.state_jobs import has_state, reserve_for_state, reserve_placeholder
+from coterie_protocols.workflow.planning.state_jobs import (
+    has_state,
+    reserve_for_state,
+    reserve_placeholder,
+    saves_after_stop,
+)
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.syntax.action_reference import iter_action_names
 from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
@@ -92,6 +98,8 @@ def build_task_specs(
             task = require_images(reserve_for_options(task, replace(options, images={})), images)
             if options.has_state:
                 task = reserve_for_state(task)
+            if any(map(saves_after_stop, jobs)):
+                task = reserve_state_task(task)
             needs_current_release = not options.has_rules_v3 and _find_affected_jobs(plan, options)
             return (_require_current_release(task) if needs_current_release else task,)
         case _:
@@ -137,9 +145,11 @@ def build_matrix_tasks(
     return _complete_tasks(tasks, combinations, options)
 
 
-def _complete_tasks(tasks: Sequence[TaskSpec], jobs: Iterable[PlannedJob], options: RunOptions) -> tuple[TaskSpec, ...]:
+def _complete_tasks(tasks: Sequence[TaskSpec], jobs: Sequence[PlannedJob], options: RunOptions) -> tuple[TaskSpec, ...]:
     if options.has_state:
         tasks = list(map(reserve_placeholder, tasks))
+        orderly = {job.job for job in jobs if saves_after_stop(job)}
+        tasks = [reserve_state_task(task) if task.job in orderly else task for task in tasks]
     if options.images or options.has_pattern_secrets:
         uncontained = {job.job for job in jobs if job.container is None}
         tasks = [reserve_for_options(task, options, has_container=task.job not in uncontained) for task in tasks]

@@ -1,5 +1,6 @@
 """Tests `coterie/state` with real steps."""
 
+import json
 import os
 import sys
 from dataclasses import replace
@@ -10,7 +11,7 @@ import trio
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.runner import LocalRunner
-from coterie.features.state import action, saver
+from coterie.features.state import action, orderly_stop, saver
 from coterie.features.state.local import run_locally
 from coterie_protocols.results import NeedResult
 from support.container_engine import IMAGE, require_container_engine
@@ -20,6 +21,7 @@ pytestmark = pytest.mark.slow
 
 STATE = "- {uses: coterie/state@v1, with: {path: data}}\n"
 PERIODIC = "- {uses: coterie/state@v1, with: {path: data, every: 1h}}\n"
+ORDERLY = PERIODIC.replace("1h", "1h, save-after-stop: true")
 MAPPER = """
 import mmap, os, time
 with open("data/file", "w+b") as file:
@@ -99,6 +101,34 @@ async def test_a_cancelled_or_stopped_job_is_saved_first(harness, is_graceful: b
     assert await harness.read_saved() == "last"
 
 
+async def stop_when_ready(harness, script: str, is_graceful: bool) -> None:
+    steps = f"{ORDERLY}- run: {json.dumps(script)}\n- {{if: always(), run: rm data/*}}"
+    task = harness.make_task(make_single_job_workflow(steps))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.run, task)
+        await harness.log.wait_for("ready0")
+        if is_graceful:
+            harness.runner.interrupt(task.claim, "cancelled")
+        else:
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("is_graceful", [True, False])
+async def test_an_orderly_stop_saves_what_a_shells_child_writes_at_shutdown(harness, is_graceful: bool) -> None:
+    child = 'trap "coterie state save && echo shutdown >data/file; exit" TERM; sleep 600 & echo ready$?; wait'
+    await stop_when_ready(harness, f"sh -c '{child}'; echo never >data/file", is_graceful)
+    assert await harness.read_saved() == "shutdown"
+
+
+@pytest.mark.parametrize("is_graceful", [True, False])
+async def test_the_first_save_stands_if_the_step_must_be_killed(harness, monkeypatch, is_graceful: bool) -> None:
+    monkeypatch.setattr(orderly_stop, "STATE_GRACE_S", 1.0)
+    script = "trap 'echo half >data/file; sleep 600' TERM; echo whole >data/file; sleep 600 & echo ready$?; wait"
+    await stop_when_ready(harness, script, is_graceful)
+    assert "The last save stands" in harness.log.text
+    assert await harness.read_saved() == "whole"
+
+
 async def test_a_save_sees_one_moment_of_all_processes_and_threads(harness, monkeypatch) -> None:
     monkeypatch.setattr(action, "INTERVAL_S_MIN", 0.0)
     script = f"set -m; (setsid {sys.executable} move.py a &); {sys.executable} move.py b; echo stopped$?"
@@ -153,6 +183,7 @@ async def test_other_outputs_of_a_need_select_another_state(harness) -> None:
         (PERIODIC.replace("1h", "often"), "should be a duration"),
         (PERIODIC.replace("1h", "0"), "at least 1s"),
         ("- run: ln -s . data\n" + STATE, "file or a link"),
+        (ORDERLY.replace("every: 1h, ", ""), "needs `every`"),
         (STATE * 2, "only once"),
         (STATE + "- uses: actions/checkout@v4", "put it before"),
         ("- run: coterie state save", "no state to save"),

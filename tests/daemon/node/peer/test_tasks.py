@@ -446,7 +446,7 @@ async def test_stop_respects_its_timeout(autojump_clock: MockClock, finish: bool
             await trio.sleep(60)
         return TaskResult("success")
 
-    harness = PeerHarness(peer=PeerSettings(stop_timeout_s=8.0))
+    harness = PeerHarness(peer=PeerSettings(stop_timeout_s=3.0, slow_stop_timeout_s=5.0))
     harness.runner.work = dawdle
     with trio.CancelScope() as scope:
         async with harness.start():
@@ -457,6 +457,21 @@ async def test_stop_respects_its_timeout(autojump_clock: MockClock, finish: bool
             assert abs(trio.current_time() - start - 8.0) < 0.01
             assert harness.network.list_announcements()[-1].leaving
             scope.cancel()
+
+
+async def test_a_task_that_stops_slowly_keeps_its_claim_until_it_has_ended(autojump_clock: MockClock) -> None:
+    async def stop_slowly(task: StartTask, log: LogWriter, report: Callable[[str], None]) -> TaskResult:
+        with trio.CancelScope(shield=True):
+            await trio.sleep(100)
+        await trio.sleep_forever()
+
+    harness = PeerHarness()
+    harness.runner.work = stop_slowly
+    async with harness.start():
+        await harness.peer.node.submit(make_submit_op(harness))
+        await harness.runner.wait_until_started(1)
+        await harness.peer.stop(finish=False)
+        assert [op.task for op in iter_stored_ops(harness) if isinstance(op, Release)] == ["t"]
 
 
 async def test_tasks_that_miss_the_stop_timeout_are_released(autojump_clock: MockClock) -> None:

@@ -9,5 +9,7 @@ async def _refuse(call: ActionCall) -> None:
     raise ActionFailed("this runner lacks the feature that implements the action; submit the workflow to a daemon")
 
 
-STATE: Final = BuiltInAction(main=_refuse, inputs=("path", "every", "name"), enters_container=True)
+STATE: Final = BuiltInAction(
+    main=_refuse, inputs=("path", "every", "name", "save-after-stop", "command-outputs"), enters_container=True
+)
 ENGINE: Final = BuiltInAction(main=_refuse)

@@ -18,7 +18,7 @@ class LastLook:
     """Lets an action see a job that will not succeed, before signal handlers and later steps clean up.
 
     The runner sets `is_due`, or cancels the job's nursery. No step is interrupted until the action calls `release`, and
-    no further one starts until it calls `finish`.
+    no further one starts until it calls `finish`. The runner sets `is_between_steps` once the current step has ended.
     """
 
     def __init__(self, steps: trio.CancelScope) -> None:
@@ -26,6 +26,7 @@ class LastLook:
         steps.shield = True
         self.is_due = trio.Event()
         self.is_released = trio.Event()
+        self.is_between_steps = trio.Event()
         self.is_finished = trio.Event()
 
     def release(self) -> None:

@@ -62,10 +62,14 @@ class JobRun:
             running = RunningJob(state.config.task, nursery, cleanup, state.write, state.resources.containers.is_open)
             state.running_job = running
             nursery.start_soon(self._watch_for_cancellation, minutes, running.steps)
-            with running.steps:
-                async with trio.open_nursery() as background:
-                    state.background = BackgroundSteps(background)
-                    await self._run_steps(uses)
+            try:
+                with running.steps:
+                    async with trio.open_nursery() as background:
+                        state.background = BackgroundSteps(background)
+                        await self._run_steps(uses)
+            finally:
+                if running.last_look is not None:
+                    running.last_look.is_between_steps.set()
             await self._confirm_success(running)
             await self._allow_last_look()
             running.has_finished_steps = True
@@ -147,6 +151,7 @@ class JobRun:
         look = self._state.running_job.last_look
         if look is not None and (look.is_due.is_set() or self._state.progress != "success"):
             look.is_due.set()
+            look.is_between_steps.set()
             await look.is_finished.wait()
 
     def _build_implicit_wait(self) -> Sequence[StepInstance]:

@@ -161,6 +161,7 @@ class JobLauncher:
                 workspace=workspace,
                 exchange=exchange,
                 write=log.handle_line,
+                split_policy=request.config.masker,
                 level=isolation.level,
                 limits=settings.job_limits,
                 network=confinement.network,

@@ -41,6 +41,7 @@ __all__ = [
 
 SUSPEND_S_MAX: Final = 10.0
 SUSPEND_POLL_S: Final = 0.001
+SESSION_POLL_S: Final = 0.05
 HANGUP_GRACE_S: Final = 1.0
 """How long a user's command has to exit after SIGHUP. It is short, because the job is waiting to continue."""
 
@@ -134,6 +135,10 @@ class JobProcesses:
         self.kill_switch = kill_switch
         self._suspension = trio.Lock()
         self.orphans_killed = 0
+        self.orderly_grace_s: float | None = None
+        """If it is set, a step is stopped with one SIGTERM, and all processes of its session have this long to exit."""
+        self._orderly_stops: list[trio.Event] = []
+        self._has_missed_grace = False
 
     async def send_paths(self, final: Confinement) -> None:
         """Complete a sandbox that `awaits_paths`."""
@@ -243,9 +248,35 @@ class JobProcesses:
         """Terminate the running command and read its remaining output."""
         waits_s = {signal.SIGINT: self._grace.interrupt_s, signal.SIGTERM: self._grace.terminate_s}
         async with output.read_in_background():
-            await self._terminate(state, command, waits_s)
+            if self.orderly_grace_s is None or command.send_signal is not None:
+                await self._terminate(state, command, waits_s)
+            else:
+                await self._stop_orderly(state, self.orderly_grace_s)
         with trio.move_on_after(KILLED_DRAIN_S):
             await output.read()
+
+    async def _stop_orderly(self, state: Command, grace_s: float) -> None:
+        has_ended = trio.Event()
+        self._orderly_stops.append(has_ended)
+        try:
+            with self.kill_switch.allow_grace():
+                async with self._suspension:  # the processes must not continue during a snapshot
+                    await self._client.terminate(state)
+                with trio.move_on_after(grace_s):
+                    await self._client.wait(state)
+                    while await self._client.is_session_alive(state):  # noqa: ASYNC110 - the kernel has no such event
+                        await trio.sleep(SESSION_POLL_S)
+                    return
+            self._has_missed_grace = True
+            await self._client.kill(state)
+        finally:
+            has_ended.set()
+
+    async def wait_for_stops(self) -> bool:
+        """Wait for the orderly stops that have begun, and return whether all ended within the grace period."""
+        for has_ended in self._orderly_stops:
+            await has_ended.wait()
+        return not self._has_missed_grace
 
     async def _terminate(self, state: Command, command: JobCommand, waits_s: Mapping[signal.Signals, float]) -> None:
         with self.kill_switch.allow_grace():

@@ -96,6 +96,7 @@ class Command:
     is_being_killed: bool = False
     killed_count: int = 0
     suspended: Suspended | None = None
+    is_session_alive: bool = False
 
     @property
     def has_ended(self) -> bool:
@@ -149,6 +150,17 @@ class SupervisorClient:
     async def send_signal(self, command: Command, number: signal.Signals) -> None:
         """Send a signal to a command's process group."""
         await self._request("signal", command.id, int(number))
+
+    async def terminate(self, command: Command) -> None:
+        """Send one SIGTERM to each process in a command's session."""
+        await self._request("terminate", command.id)
+
+    async def is_session_alive(self, command: Command) -> bool:
+        id_ = next(self._ids)
+        await self._request("probe", id_, command.id)
+        request = self._track(Command(id_))
+        await self.wait(request)
+        return request.is_session_alive
 
     async def kill(self, command: Command) -> int:
         """Kill all of a command's processes and return their number. Give up on processes stuck in the kernel."""
@@ -290,6 +302,9 @@ class SupervisorClient:
                 self._had_leftovers |= has_leftovers
             case ("opened" | "suspending", _):
                 command.exit = Exit(0)
+            case ("probed", _, bool(has_processes)):
+                command.exit = Exit(0)
+                command.is_session_alive = has_processes
             case ("suspended", _, mapped_files):
                 command.exit = Exit(0)
                 command.suspended = Suspended(mapped_files)

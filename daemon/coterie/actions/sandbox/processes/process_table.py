@@ -73,6 +73,11 @@ def list_live_processes() -> dict[int, tuple[int, int]]:
     return {pid: state for pid, state in states.items() if state is not None}
 
 
+def list_session(leader: int) -> dict[int, int]:
+    """Return the parent PID of each live process in a session."""
+    return {pid: parent for pid, (parent, session) in list_live_processes().items() if session == leader}
+
+
 def read_process_state(pid: int) -> tuple[int, int] | None:
     """Return a process's parent PID and session ID, or None if it is dead."""
     try:

@@ -14,13 +14,15 @@ IDs. Requests:
   whose master side is sent back through the socket.
 - ("spec", roles): like "spawn", for a request that is too large. The other fields are in the last descriptor's file.
 - ("signal", id, number): signal a command's process group.
+- ("terminate", id): send one SIGTERM to each process in a command's session. See `termination.py`.
+- ("probe", id, command_id): ask whether a command's session has any process.
 - ("kill", id): kill all of a command's processes, or those of every command if `id` is ALL.
 - ("open", id, port, job_port): forward `job_port` in the job's private network to `port` on the host's 127.0.0.1.
 - ("suspend", id): take one step toward stopping all processes. ("resume",) lets them continue.
 
 Replies:
 
-- ("failed", id, text), ("killed", id, count) and ("opened", id).
+- ("failed", id, text), ("killed", id, count), ("opened", id) and ("probed", id, has_processes).
 - ("suspending", id), or ("suspended", id, mapped_files) once all processes are stopped. See `suspension.py`.
 - ("exited", id, status, has_leftovers): `status` is from waitpid(2). If `has_leftovers` is true, the command left
   processes running, and the engine must request a kill.
@@ -55,6 +57,7 @@ from coterie.actions.sandbox.processes.process_table import (
     is_group_alive,
     list_children,
     list_live_processes,
+    list_session,
     open_children_file,
     read_process_state,
     read_tracked_command,
@@ -62,6 +65,7 @@ from coterie.actions.sandbox.processes.process_table import (
 )
 from coterie.actions.sandbox.processes.suspension import Suspension
 from coterie.actions.sandbox.processes.system_calls import become_subreaper, close_descriptors, open_sigchld_fd
+from coterie.actions.sandbox.processes.termination import terminate_session
 
 MESSAGE_BYTES_MAX = 64 * 1024
 DESCRIPTORS_MAX = 5
@@ -173,6 +177,10 @@ class Supervisor:
                     self._spawn(id_, dict(zip(roles, descriptors, strict=True)), argv, env, cwd)
                 case ("signal", id_, number):
                     self._signal(id_, number)
+                case ("terminate", id_):
+                    self._terminate(id_)
+                case ("probe", id_, command_id):
+                    self._probe(id_, command_id)
                 case ("kill", id_):
                     self._killing[id_] = time.monotonic() + KILL_S_MAX, set()
                 case ("open", id_, port, job_port):
@@ -218,6 +226,14 @@ class Supervisor:
     def _signal(self, id_: int, number: int) -> None:
         if (pid := self._pids.get(id_)) is not None:
             try_signal(-pid, number)
+
+    def _terminate(self, id_: int) -> None:
+        if id_ in self._pids:
+            terminate_session(self._pids[id_])
+
+    def _probe(self, id_: int, command_id: int) -> None:
+        has_processes = command_id in self._pids and bool(list_session(self._pids[command_id]))
+        self._reply(("probed", id_, has_processes))
 
     def _suspend(self, id_: int) -> None:
         if self._suspension.advance():

@@ -10,6 +10,7 @@ from coterie.actions.sandbox.processes.process_table import (
     find_owner,
     is_stopped,
     list_live_processes,
+    list_session,
     open_proc_file,
     try_signal,
 )
@@ -18,9 +19,13 @@ MAPPED_FILES_MAX = 4096
 
 
 class Suspension:
-    """The processes that this supervisor has stopped. Those that the job itself has stopped are left alone."""
+    """The processes that this supervisor has stopped. Those that the job itself has stopped are left alone.
 
-    def __init__(self) -> None:
+    With a `session`, it stops that session's processes instead of its descendants.
+    """
+
+    def __init__(self, session: int | None = None) -> None:
+        self._session = session
         self._signalled: dict[int, None] = {}
         self._stopped: set[int] | None = None
 
@@ -29,8 +34,8 @@ class Suspension:
 
         That takes two equal readings, because a process can fork between the listing and the reading of its state.
         """
-        parents = {pid: state[0] for pid, state in list_live_processes().items()}
-        processes = {pid for pid in parents if find_owner(pid, parents, {}) is not None}
+        parents = self._list_parents()
+        processes = set(parents)
         running = {pid for pid in processes if not is_stopped(pid)}
         for pid in running:
             if parents[pid] not in running:
@@ -42,6 +47,12 @@ class Suspension:
         previous = self._stopped
         self._stopped = None if running else processes
         return not running and previous == processes
+
+    def _list_parents(self) -> dict[int, int]:
+        if self._session is not None:
+            return list_session(self._session)
+        parents = {pid: state[0] for pid, state in list_live_processes().items()}
+        return {pid: parent for pid, parent in parents.items() if find_owner(pid, parents, {}) is not None}
 
     def list_mapped_files(self) -> frozenset[int] | None:
         """Return the inodes that the stopped processes can change through memory, or None if they are unknown."""

@@ -1,15 +1,15 @@
-"""Usage: python -m coterie.features.exec.job (seed | single | batch NUMBER | gather)
+"""Usage: python -m coterie.features.exec.job (seed | seed-tree | single | store | batch NUMBER | gather)
 
 Each role imports only what it needs, because a single command waits for this program to start.
 """
 
-import json
 import os
 import sys
 from pathlib import Path
 
-from coterie.engine.distributed.runner_commands import format_workflow_command, print_line, write_outputs
+from coterie.engine.distributed.runner_commands import format_workflow_command, write_outputs
 from coterie.features.exec.invocation import INVOCATION_VARIABLE, SEED_ARTIFACT, Invocation
+from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import Launcher
 from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.errors import UserError
@@ -19,7 +19,7 @@ def _run_role(arguments: list[str]) -> int:
     temporary = Path(os.environ["RUNNER_TEMP"])
     output = Path(os.environ["GITHUB_OUTPUT"])
     match arguments:
-        case ["seed"]:
+        case ["seed"]:  # of version 1, whose seed has only plain files
             from coterie.features.exec.job.files import extract_inputs
 
             extract_inputs(SEED_ARTIFACT)
@@ -28,27 +28,53 @@ def _run_role(arguments: list[str]) -> int:
             from coterie.features.exec.job.batch import gather
 
             return gather(temporary, output)
-    with Launcher(Invocation(**json.loads(os.environ.pop(INVOCATION_VARIABLE)))) as launcher:
-        if arguments[0] == "single":
-            from coterie.features.exec.job.single import run_single
+    invocation = Invocation.decode(os.environ.pop(INVOCATION_VARIABLE))
+    match arguments:
+        case ["seed-tree"]:
+            from coterie.features.exec.job.files import seed_state
 
-            return run_single(launcher, temporary, output)
-        from coterie.features.exec.job.batch import run_batch
+            seed_state(invocation)
+        case ["store"]:
+            from coterie.features.exec.job.saved_capture import SavedCapture
+            from coterie.features.exec.job.single import store_output
 
-        return run_batch(launcher, int(arguments[1]) - 1, temporary, output)
+            store_output(invocation, SavedCapture(temporary).list_segments())
+        case ["single"]:
+            return _run_single(Launcher(invocation), temporary, output)
+        case _:
+            from coterie.features.exec.job.batch import run_batch
+
+            with Launcher(invocation) as launcher:
+                return run_batch(launcher, int(arguments[1]) - 1, temporary, output)
+    return 0
+
+
+def _run_single(launcher: Launcher, temporary: Path, output: Path) -> int:
+    from coterie.features.exec.job.single import SingleCommand
+
+    command = SingleCommand(launcher, temporary, output)
+    with launcher:
+        ended = command.run()
+    if ended.code and ended.error:
+        _state_cause(ended.cause or ended.error)
+    return ended.code
+
+
+def _state_cause(text: str) -> None:
+    from coterie.formats.failure_summary import CAUSE_TITLE
+
+    write_log(format_workflow_command(f"error title={CAUSE_TITLE}", text))
 
 
 def main() -> int:
     try:
         return _run_role(sys.argv[1:])
     except* (UserError, OSError, UnicodeEncodeError) as errors:
-        from coterie.formats.failure_summary import CAUSE_TITLE
-
         error = next(iter(flatten_exceptions(errors)))
         text = error.describe() if isinstance(error, UserError) else str(error)
         if isinstance(error, UnicodeEncodeError):
             text = f"the name {error.object!a} is not UTF-8; rename it"
-        print_line(format_workflow_command(f"error title={CAUSE_TITLE}", text))
+        _state_cause(text)
         write_outputs(Path(os.environ["GITHUB_OUTPUT"]), {"problem": text})
     return 1
 

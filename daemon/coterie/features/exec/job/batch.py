@@ -23,8 +23,11 @@ from coterie.engine.functions.archives import open_job_archives
 from coterie.engine.functions.runner_socket import ask_runner
 from coterie.engine.model import StepSpec
 from coterie.features.exec.invocation import FILES_DIR, STDOUT_MEMBER, STEP, name_inputs
+from coterie.features.exec.job.capture import FileCapture
+from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.files import extract_inputs, require_plain_files
-from coterie.features.exec.job.launcher import CHECK_INTERVAL_S, Exit, Launcher, compute_retry_delay, write_log
+from coterie.features.exec.job.launcher import Exit, Launcher, compute_retry_delay
+from coterie.features.exec.job.running_command import CHECK_INTERVAL_S
 from coterie.formats.map_progress import BatchProgress
 from coterie_protocols.errors import UserError
 
@@ -93,7 +96,7 @@ class _ItemRunner:
         while True:
             if invocation.rate:
                 await self.batch.pacer.wait(StepSpec(STEP, "shell", rate=invocation.rate))
-            ended = await anyio.to_thread.run_sync(self.launcher.run, invocation.fill(item), scratch)
+            ended = await anyio.to_thread.run_sync(self.launcher.run, invocation.fill(item), FileCapture(scratch))
             failures += 1
             if not ended.code or failures > invocation.retries:
                 return ended

@@ -1,62 +1,49 @@
 """Starts the user's commands, with their standard output in a file and their standard error in the log."""
 
 import os
-import select
 import signal
 import subprocess
-import sys
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from contextlib import closing
 from math import inf
 from pathlib import Path
-from typing import IO, Final, NamedTuple, Self
+from typing import Final, NamedTuple, Self
 
 from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.job.capture import Capture
+from coterie.features.exec.job.error_lines import ErrorLines, write_log
+from coterie.features.exec.job.running_command import Copy, RunningCommand
 from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.errors import UserError
 
 RETRY_S_MIN: Final = 0.5
 RETRY_S_MAX: Final = 30.0
-CHUNK_BYTES: Final = 64 * 1024
-CHECK_INTERVAL_S: Final = 0.2
-"""How soon a timeout or a signal takes effect. Only the main thread is woken by a signal."""
-STOP_GRACE_S: Final = 3.0
 TIMED_OUT: Final = 124
 CANNOT_EXECUTE: Final = 126
 NOT_FOUND: Final = 127
+SIGNAL_BASE: Final = 128
+_CRASH_SIGNALS: Final = (signal.SIGKILL, signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGFPE)
 
 
 class Exit(NamedTuple):
-    """`code` is what a shell would report. `error` describes a failure."""
+    """`code` is what a shell would report. `cause` is the last error line, the signal, or what else went wrong."""
 
     code: int
-    error: str
+    cause: str
+    is_own_code: bool = False
+    """Whether the process has given the code, and not the launcher."""
+    has_left_writer: bool = False
+    """Whether a child still had the command's standard output when it had ended."""
 
-
-def write_log(line: str | bytes) -> None:
-    data = line.encode(errors="backslashreplace") if isinstance(line, str) else line
-    sys.stdout.buffer.write(data + b"\n")
-    sys.stdout.buffer.flush()
+    @property
+    def error(self) -> str:
+        if not self.is_own_code:
+            return self.cause
+        return ": ".join(filter(None, (f"exit code {self.code}", self.cause)))
 
 
 def compute_retry_delay(failures: int) -> float:
     return compute_backoff(failures - 1, RETRY_S_MIN, RETRY_S_MAX)
-
-
-class _ErrorLines:
-    """Logs whole lines, so that concurrent items cannot split a secret that must be masked."""
-
-    def __init__(self) -> None:
-        self._rest = b""
-        self.last = b""
-
-    def write(self, data: bytes) -> None:
-        lines = (self._rest + data).splitlines(keepends=True)
-        is_open = lines and not lines[-1].endswith((b"\n", b"\r")) and len(lines[-1]) < CHUNK_BYTES
-        self._rest = lines.pop() if is_open and data else b""
-        for line in lines:
-            write_log(line.rstrip(b"\r\n"))
-            self.last = line.strip() or self.last
 
 
 class Launcher:
@@ -87,69 +74,70 @@ class Launcher:
         if setup and (code := subprocess.call(["sh", "-c", setup], cwd=self.directory, stderr=subprocess.STDOUT)):
             raise UserError(f"the --setup command failed with exit code {code}")
 
-    def run(self, arguments: Sequence[str], stdout: IO[bytes]) -> Exit:
-        """Replace the content of `stdout`. The command gets a pipe, because `>/dev/stdout` would truncate a file."""
-        stdout.seek(0)
-        stdout.truncate()
-        pipe = subprocess.PIPE
+    def run(self, arguments: Sequence[str], capture: Capture, stdin: Path = Path(os.devnull)) -> Exit:
+        read_end, write_end = capture.begin_try()
         try:
-            process = subprocess.Popen(
+            try:
+                process = self._start(arguments, stdin, write_end)
+            except OSError as error:
+                capture.end_try(is_clean=True)
+                return _report_start_failure(arguments[0], error)
+            finally:
+                os.close(write_end)
+            with process:
+                try:
+                    return self._supervise(process, read_end, capture)
+                finally:
+                    process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
+        finally:
+            os.close(read_end)
+
+    def _start(self, arguments: Sequence[str], stdin: Path, stdout: int) -> "subprocess.Popen[bytes]":
+        with stdin.open("rb", buffering=0) as file:
+            return subprocess.Popen(
                 arguments,
                 0,
                 cwd=self.directory,
-                stdin=subprocess.DEVNULL,
-                stdout=pipe,
-                stderr=pipe,
+                stdin=file,
+                stdout=stdout,
+                stderr=subprocess.PIPE,
                 start_new_session=True,
             )
-        except OSError as error:
-            problem = f"cannot run {arguments[0]}: {error.strerror}"
-            if " " in arguments[0]:
-                problem += "; do not quote the whole command, or pass it to `sh -c`"
-            write_log(problem)
-            return Exit(NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE, problem)
-        errors = _ErrorLines()
-        with process:
-            assert process.stdout is not None
-            assert process.stderr is not None
-            is_in_time = self._wait(
-                process, {process.stdout.fileno(): stdout.write, process.stderr.fileno(): errors.write}
-            )
-        errors.write(b"")
-        if not is_in_time and not self.is_stopping:
+
+    def _supervise(self, process: "subprocess.Popen[bytes]", stdout: int, capture: Capture) -> Exit:
+        assert process.stderr is not None
+        errors = ErrorLines()
+        pipes: dict[int, Copy] = {stdout: capture.copy, process.stderr.fileno(): errors.copy}
+        with closing(RunningCommand(process.pid, pipes)) as command:
+            has_exited = command.wait(self.invocation.timeout_s or inf, lambda: self.is_stopping)
+            is_timeout = not has_exited and not self.is_stopping
+            is_in_time = has_exited or command.stop(capture.prepare_stop(is_timeout=is_timeout))
+            command.drain()
+        errors.end_line()
+        ended = _describe_exit(process.wait(), errors.last)
+        capture.end_try(is_clean=is_in_time and ended.code - SIGNAL_BASE not in _CRASH_SIGNALS)
+        if is_timeout:
             problem = f"timed out after {self.invocation.timeout_s:g} s"
+            if not is_in_time:
+                problem += ", and was killed because it did not exit after SIGTERM"
             write_log(problem)
             return Exit(TIMED_OUT, problem)
-        code = process.returncode if process.returncode >= 0 else 128 - process.returncode
-        return Exit(code, ": ".join(filter(None, (f"exit code {code}", errors.last.decode(errors="replace")))))
-
-    def _wait(self, process: "subprocess.Popen[bytes]", sinks: dict[int, Callable[[bytes], object]]) -> bool:
-        """Copy the pipes to their ends, as a shell's pipeline does. Return False if the command had to be stopped."""
-        deadline = time.monotonic() + (self.invocation.timeout_s or inf)
-        exited = os.pidfd_open(process.pid)
-        pending = {*sinks, exited}
-        try:
-            _copy_until(lambda: self.is_stopping or time.monotonic() > deadline, pending, sinks)
-            if not pending:
-                return True
-            os.killpg(process.pid, signal.SIGTERM)
-            deadline = time.monotonic() + STOP_GRACE_S
-            _copy_until(lambda: time.monotonic() > deadline, pending, sinks)
-            os.killpg(process.pid, signal.SIGKILL)  # its group exists until it has been waited for
-            return False
-        finally:
-            os.close(exited)
+        if has_exited and process.returncode < 0:
+            write_log(ended.cause)
+        return ended._replace(has_left_writer=stdout in command.open_pipes)
 
 
-def _copy_until(is_due: Callable[[], bool], pending: set[int], sinks: dict[int, Callable[[bytes], object]]) -> None:
-    """Remove the descriptors from `pending` as they end. One without a sink ends when it is readable."""
-    poller = select.poll()
-    for descriptor in pending:
-        poller.register(descriptor, select.POLLIN)
-    while pending and not is_due():
-        for descriptor, _ in poller.poll(1000 * CHECK_INTERVAL_S):
-            if descriptor in sinks and (data := os.read(descriptor, CHUNK_BYTES)):
-                sinks[descriptor](data)
-            else:
-                poller.unregister(descriptor)
-                pending.remove(descriptor)
+def _describe_exit(returncode: int, last_line: str) -> Exit:
+    if returncode >= 0:
+        return Exit(returncode, last_line, is_own_code=True)
+    names = {number.value: number.name for number in signal.Signals}
+    name = names.get(-returncode, f"signal {-returncode}")
+    return Exit(SIGNAL_BASE - returncode, f"killed by {name}", is_own_code=True)
+
+
+def _report_start_failure(program: str, error: OSError) -> Exit:
+    problem = f"cannot run {program}: {error.strerror}"
+    if " " in program:
+        problem += "; do not quote the whole command, or pass it to `sh -c`"
+    write_log(problem)
+    return Exit(NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE, problem)

@@ -1,0 +1,208 @@
+"""The program that runs commands in a job, with real processes and without a daemon."""
+
+import json
+import os
+import signal
+import sys
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from unittest.mock import AsyncMock
+
+import pytest
+
+from coterie.engine.distributed.batch_journal import BatchJournal
+from coterie.engine.distributed.batches import Batch
+from coterie.features.exec import submission
+from coterie.features.exec.command import exec_command
+from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.job import batch, saved_capture
+from coterie.features.exec.job.capture import FileCapture
+from coterie.features.exec.job.launcher import Launcher
+from coterie.features.exec.job.left_behind import ChangeFinder
+from coterie.features.exec.job.saved_capture import SavedCapture
+from coterie.features.exec.options import Options
+from coterie.features.state.command_files import CommandFiles
+from coterie.features.state.database import StateDatabase
+from coterie.features.state.snapshots import StateDirectory
+from coterie.formats.saved_output import DIRECTORY, Marker
+from coterie_protocols.errors import UserError
+
+KEYS_OF_0_6 = {"arguments", "directory", "env", "setup", "outputs", "retries", "timeout_s", "rate", "has_input_files"}
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    return tmp_path / "project"
+
+
+class FakeClient:
+    def __init__(self, machines) -> None:
+        self._machines = machines
+
+    def members(self):
+        worker = {"roles": ["work"], "labels": [], "slots": 1}
+        return {
+            "members": [
+                {**worker, "peer": version, "name": f"box-{version}", "version": version, "state": state}
+                for version, state in self._machines
+            ]
+        }
+
+    def upload(self, tar):
+        return "source"
+
+    def put_blob(self, file, route):
+        return {"cid": "blob"}
+
+
+def build_job(command_line: list[str], job: str = "command", machines=(("0.7", "self"),)):
+    """Return the labels and the invocation that the client generates."""
+    values = exec_command.make_context("exec", command_line).params
+    options = Options(**{name: values[name] for name in Options.__slots__})
+    request = submission.Submission(FakeClient(machines), options, Path("..")).upload()
+    document = json.loads(request["text"])["jobs"][job]
+    return document["runs-on"], document["steps"][-1]["env"]["COTERIE_EXEC"]
+
+
+@pytest.mark.parametrize(
+    ("options", "machines", "needs_upgrade"),
+    [
+        ([], [("0.7", "self")], False),
+        (["--state", "data"], [("0.7", "self"), ("0.6", "alive")], True),
+        (["--state", "data"], [("0.7", "gone"), ("0.6", "gone")], True),
+        (["--state", "data"], [("0.7", "gone"), ("0.6", "alive")], False),
+    ],
+)
+def test_only_upgraded_machines_get_new_keys(options, machines, needs_upgrade: bool) -> None:
+    labels, invocation = build_job([*options, "true"], machines=machines)
+    assert ("coterie-0.7" in labels) == needs_upgrade
+    assert (set(json.loads(invocation)) != KEYS_OF_0_6) == needs_upgrade
+
+
+def test_what_a_release_cannot_run_is_refused() -> None:
+    with pytest.raises(UserError, match=r"box-0\.6"):
+        build_job(["--stdin", "cat"], machines=[("0.6", "alive")])
+    with pytest.raises(UserError, match="newer release"):
+        Invocation.decode('{"version": 99, "unknown": 1}')
+
+
+def test_items_are_retried_and_every_try_waits_for_the_rate(project, tmp_path, monkeypatch) -> None:
+    (project / "list").write_text("2\n9\n")
+    script = 'echo >>"tries-$1"; [ $(wc -l <"tries-$1") = "$1" ]'
+    options = ["--each", "list", "--retries", "2", "--rate", "7/s"]
+    _, invocation = build_job([*options, "--", "sh", "-c", script, "sh"], "command--batch")
+    pacer = AsyncMock()
+
+    @asynccontextmanager
+    async def open_batch(*_):
+        with closing(BatchJournal(tmp_path / "journal", str)) as journal:
+            yield Batch({0: "2", 1: "9"}, journal, 1, pacer)
+
+    monkeypatch.setattr(batch, "open_batch", open_batch)
+    monkeypatch.setattr(batch, "compute_retry_delay", lambda _: 0)
+    monkeypatch.setenv("COTERIE_ATTEMPT", "1")
+    assert batch.run_batch(Launcher(Invocation.decode(invocation)), 0, tmp_path, tmp_path / "output") == 1
+    assert (project / "tries-2").read_text() == "\n" * 2
+    assert (project / "tries-9").read_text() == "\n" * 3
+    assert [call.args[0].rate for call in pacer.wait.await_args_list] == [7] * 5
+
+
+class StoppedWhenReady(Launcher):
+    is_stopping = property(lambda _: os.path.exists("ready"), lambda *_: None)
+
+
+def run(*arguments: str):
+    with open("stdout", "w+b") as file:
+        ended = StoppedWhenReady(Invocation(())).run(arguments, FileCapture(file))
+        file.seek(0)
+        return ended, file.read()
+
+
+def test_a_command_ends_although_its_child_has_its_pipes(monkeypatch) -> None:
+    monkeypatch.delattr(os, "pidfd_open", raising=False)  # as in conda's Python
+    ended, stdout = run("sh", "-c", "sleep 600 & echo $!")
+    os.kill(int(stdout), signal.SIGKILL)
+    assert ended.code == 0
+    assert ended.has_left_writer
+
+
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [
+        ("printf 'first\\nlast\\n\\n' >&2; exit 3", "exit code 3: last"),
+        ("exit 3", "exit code 3"),
+        ("echo working >&2; kill -9 $$", "exit code 137: killed by SIGKILL"),
+    ],
+)
+def test_a_failure_has_its_last_line_or_its_signal(script: str, error: str) -> None:
+    assert run("sh", "-c", script)[0].error == error
+
+
+def test_a_long_error_line_is_logged_whole(capfd) -> None:
+    run("sh", "-c", "head -c 300000 /dev/zero | tr '\\0' x >&2")
+    assert capfd.readouterr().out == "x" * 300_000 + "\n"
+
+
+FORWARDER = """
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+read_end, write_end = os.pipe()
+if child := os.fork():
+    signal.sigwait([signal.SIGTERM])
+    os.kill(child, signal.SIGTERM)
+    os.write(write_end, b"x")
+else:
+    open("ready", "w").close()
+    signal.sigwait([signal.SIGTERM])
+    os.read(read_end, 1)
+    print(1 + len(signal.sigpending()))
+"""
+
+
+def test_a_wrapper_that_forwards_the_signal_does_not_double_it(monkeypatch) -> None:
+    monkeypatch.setattr("coterie.actions.sandbox.processes.termination.FORWARD_S", 2.0)
+    assert run(sys.executable, "-c", FORWARDER)[1] == b"1\n"
+
+
+def test_changed_files_are_named_unless_they_are_kept_or_caches(project, tmp_path) -> None:
+    home = tmp_path / "home"
+    run("sh", "-c", "mkdir ../home out; touch same edited deleted")
+    finder = ChangeFinder(project, home, project, [project / "out", project / "stdout"])
+    run("mkdir", "__pycache__", ".ruff_cache", "../home/.cache")
+    run("touch", "out/a", "__pycache__/a", ".ruff_cache/CACHEDIR.TAG", "../home/.cache/a")
+    assert finder.list_warnings() == []
+    run("sh", "-c", "echo >edited; rm deleted; touch .new ../home/rows.csv")
+    in_source, in_home = finder.list_warnings()
+    assert ": .new, deleted, edited;" in in_source
+    assert ": ~/rows.csv;" in in_home
+
+
+@pytest.fixture
+def files(project):
+    with closing(CommandFiles(StateDirectory(project, (DIRECTORY,), may_be_mapped=False), [])) as files:
+        files.open_pipe()
+        yield files
+
+
+def test_a_save_has_the_bytes_in_the_pipe_and_leaves_them_there(project, tmp_path, files, monkeypatch) -> None:
+    monkeypatch.setattr(saved_capture, "SEGMENT_BYTES_MAX", 1)
+    capture = SavedCapture(project)
+    read_end, write_end = capture.begin_try()
+    with closing(StateDatabase(tmp_path / "saves.db")) as database, open(read_end), open(write_end, "wb", 0) as pipe:
+        pipe.write(b"abcd")
+        for _ in range(2):
+            capture.copy(read_end, 1)
+            snapshot = files.take_snapshot(lambda _: False, database)
+        assert capture.copy(read_end, 100) == 2
+        files.restore(snapshot, database)
+    assert [segment.read_bytes() for segment in capture.list_segments()] == [b"a", b"b", b"cd"]
+
+
+def test_nothing_is_saved_after_a_command_had_to_be_killed(project, files, monkeypatch) -> None:
+    monkeypatch.setattr(saved_capture, "STATE_GRACE_S", 0.1)
+    capture = SavedCapture(project)
+    StoppedWhenReady(Invocation(())).run(["sh", "-c", "trap '' TERM; touch ready; sleep 600"], capture)
+    assert files.is_stopping()
+    assert capture.has(Marker.RUNNING)

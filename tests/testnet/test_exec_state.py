@@ -1,0 +1,116 @@
+"""A command with `--state` loses nothing when it is stopped or retried, and says so when it may have."""
+
+import signal
+import sys
+
+import pytest
+
+from support.exec_user import WAIT_S_MAX, User, find_run, finish
+from support.real_daemon import ThreeDaemonCluster, until
+
+pytestmark = pytest.mark.daemons
+
+CRAWLER = """
+import pathlib, signal, subprocess, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+log = pathlib.Path("data/log")
+
+def finish(page):
+    print(page)
+    pathlib.Path("out", page).touch()
+    log.write_text(page)
+
+if log.exists():
+    finish(f"after-{log.read_text()}")
+else:
+    finish("first")
+    subprocess.run(["coterie", "state", "save"], check=True)
+    pathlib.Path(sys.argv[1]).touch()
+    signal.sigwait([signal.SIGTERM])
+    finish("shutdown")
+"""
+ALL_PAGES = b"first\nshutdown\nafter-shutdown\n"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = ThreeDaemonCluster(tmp_path_factory.mktemp("exec"), slots=1, isolation="host", lease_s=10)
+    yield cluster
+    cluster.kill()
+
+
+@pytest.fixture
+def user(cluster, tmp_path) -> User:
+    return User(cluster.founder, tmp_path / "ann")
+
+
+@pytest.fixture(params=["unnamed", "named"])
+def state(request, tmp_path) -> tuple[str, ...]:
+    if request.param == "named":
+        return ("--state", "data", "--name", tmp_path.name)
+    return ("--state", "data")
+
+
+def start_crawler(user: User, *options: str):
+    user.write("crawl.py", CRAWLER)
+    ready = user.home / "ready"
+    process = user.start(*options, "--output", "out", "sh", "-c", f"{sys.executable} crawl.py {ready}; true")
+    until(ready.exists, bool, WAIT_S_MAX)
+    return process
+
+
+def test_a_restart_keeps_the_shutdown_and_all_output(cluster, user, state) -> None:
+    process = start_crawler(user, *state, "--on", "two")
+    assert cluster.daemons[1].run_command("down").code == 0
+    cluster.daemons[1].kill()
+    cluster.daemons[1].start().wait_until_ready()
+    stdout, stderr = finish(process, 0)
+    assert stdout == ALL_PAGES
+    assert sorted(path.name for path in user.tree.glob("out/*")) == ["after-shutdown", "first", "shutdown"]
+    assert "unclean" not in stderr
+
+
+def test_a_cancelled_command_can_be_read_and_continued(user, state) -> None:
+    process = start_crawler(user, *state)
+    process.send_signal(signal.SIGINT)
+    run = find_run(finish(process, 130)[1])
+    assert user.read(run, "--follow", code=1)[0] == b"first\nshutdown\n"
+    stdout, stderr = user.run("--resume", run)
+    assert stdout == ALL_PAGES
+    assert "unclean" not in stderr
+
+
+def test_a_crash_keeps_the_last_save_and_warns_twice(cluster, user, state) -> None:
+    process = start_crawler(user, *state, "--on", "two")
+    cluster.daemons[1].kill()
+    cluster.daemons[1].start().wait_until_ready()
+    stdout, stderr = finish(process, 0)
+    assert stdout == b"first\nafter-first\n"
+    assert "continues after an unclean stop" in stderr
+    assert "continued after an unclean stop" in stderr
+
+
+def test_timeouts_and_retries_keep_what_each_try_has_printed(user, state) -> None:
+    script = (
+        "trap 'echo >>data/tries; exit' TERM; touch data/tries; wc -l <data/tries | tee n; grep -q 2 n || sleep 600"
+    )
+    stdout, stderr = user.run(*state, "--timeout", "2s", "--retries", "1", "sh", "-c", script, code=124)
+    assert stdout == b"0\n1\n"
+    assert user.run("--resume", find_run(stderr))[0] == b"0\n1\n2\n"
+
+
+def test_a_new_run_gets_the_state_without_the_output_and_hears_of_a_crash(user) -> None:
+    options = ("--state", "data", "--name", "crashed", "sh", "-c")
+    user.run(*options, "echo old | tee data/file; kill -9 $$", code=137)
+    stdout, stderr = user.run(*options, "ls -A data; echo new >data/file")
+    assert stdout == b"file\n"
+    assert "unclean" in stderr
+    assert "unclean" not in user.run(*options, "true")[1]
+
+
+def test_the_state_can_be_inside_the_output(user, state) -> None:
+    options = [option.replace("data", "out/job") for option in state]
+    script = "echo row >>out/rows; mkdir out/job/done 2>/dev/null && exit 3; true"
+    run = find_run(user.run(*options, "--output", "out", "sh", "-c", script, code=3)[1])
+    user.run("--resume", run)
+    assert (user.tree / "out" / "rows").read_text() == "row\nrow\n"
