@@ -31,9 +31,10 @@ def run(*command: str | Path, **options) -> str:
 
 
 def test_recipes_read_no_startup_file_in_a_command_that_ssh_starts(tmp_path: Path) -> None:
-    (tmp_path / ".bashrc").write_text("exit 1\n")
+    (tmp_path / ".bashrc").write_text("echo .bashrc was read >&2\n")
     env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "SHLVL": "0", "SSH_CLIENT": "127.0.0.1 50000 22"}
-    assert "install" in run("make", "help", cwd=ROOT, env=env)
+    result = subprocess.run(["make", "help"], cwd=ROOT, env=env, capture_output=True, text=True, check=True)
+    assert result.stderr == ""
 
 
 @pytest.mark.daemons
