@@ -12,6 +12,7 @@ import pytest
 from coterie.app.init_and_join import MEMBERSHIP_FILE
 from coterie.app.install.paths import ACCOUNT, SYSTEM_SERVICE_PATHS
 from coterie.app.install.unit_files import find_units_dir
+from coterie.system.stop_times import DAEMON_STOP_S_MAX
 
 UNITS = Path(__file__).resolve().parents[2] / "systemd"
 EXPOSURE_MAX = 3.7  # rated "OK"; 0.7 of it comes from the namespaces that job sandboxes need
@@ -106,8 +107,9 @@ def test_system_unit_has_a_low_exposure_level(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", ["coterie.service", "user/coterie.service"])
 def test_stop_signals_the_daemon_before_its_children(name: str) -> None:
     lines = _read_lines(name)
-    expected = {"Type=notify", "NotifyAccess=main", "KillMode=mixed", "TimeoutStopSec=120", "Restart=on-failure"}
+    expected = {"Type=notify", "NotifyAccess=main", "KillMode=mixed", "Restart=on-failure"}
     assert expected <= set(lines)
+    assert f"TimeoutStopSec={DAEMON_STOP_S_MAX:g}" in lines
     assert any(line.startswith("WatchdogSec=") for line in lines)
 
 

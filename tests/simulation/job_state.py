@@ -65,6 +65,8 @@ class StateTeam:
         self.swarm = swarm
         self.units = units
         self.status = "success"
+        self.shutdown_s = 0.0
+        """If it is set, a job that is stopped saves once more after this time."""
         self.limits = RetentionLimits(30, None)
         self.build_trace = JobTrace
         self.leaving: set[str] = set()
@@ -100,10 +102,18 @@ class StateTeam:
         distance, tie = compute_claim_order(ranking_hash, machine.peer_id)
         position = (task.run_attempt, task.attempt, -(distance << 1024 | int.from_bytes(tie)))
         history = await self._restore(keeper, position)
-        while len(history) < self.units:
-            await trio.sleep(UNIT_S)
-            history = (*history, task.claim)
-            await self._save(keeper, Version(*position, len(history), history))
+        try:
+            while len(history) < self.units:
+                await trio.sleep(UNIT_S)
+                history = (*history, task.claim)
+                await self._save(keeper, Version(*position, len(history), history))
+        except trio.Cancelled:
+            if self.shutdown_s:
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(self.shutdown_s)
+                    history = (*history, "shutdown")
+                    await self._save(keeper, Version(*position, len(history), history))
+            raise
         attempt.finished = True
         return TaskResult(self.status)
 

@@ -11,6 +11,7 @@ from coterie.cluster.retention.eviction import GRACE_PERIOD_MS, RetentionLimits
 from coterie.features.state.exchange import Copy, StateClient
 from coterie.features.state.upkeep import INTERVAL_S
 from coterie.node.ports.network import Unreachable
+from coterie.system.stop_times import STATE_GRACE_S
 from coterie_protocols.clock.ops import Cache, Rerun
 from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.scheduling.tasks.task import ATTEMPTS_LOST_MAX
@@ -265,3 +266,21 @@ def test_a_small_save_has_two_copies_besides_its_submitter(simulate, worker: str
         assert set(team.list_copies()) - {"founder"} == {"a", "b"}
 
     simulate(scene, 20, members=[Member(name, slots=int(name == worker)) for name in ("founder", "a", "b")])
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("is_cancelled", [True, False])
+def test_the_save_after_a_slow_shutdown_is_continued(simulate, is_cancelled: bool, seed: int) -> None:
+    async def scene(team: StateTeam) -> None:
+        team.shutdown_s = STATE_GRACE_S
+        run = await team.submit()
+        worker = await team.wait_for_saves(2)
+        if is_cancelled:
+            await team.node.cancel(run, "it was interrupted")
+            run = await team.submit(rerun=Rerun(run, 2, True, first=run))
+        else:
+            await team.swarm.machines[worker].peer.stop(finish=False)
+        assert await team.finish(run) == "success"
+        assert "shutdown" in max(team.acknowledged).history
+
+    simulate(scene, 6, seed)

@@ -1,5 +1,6 @@
 """A command with `--state` loses nothing when it is stopped or retried, and says so when it may have."""
 
+import os
 import signal
 import sys
 
@@ -114,3 +115,31 @@ def test_the_state_can_be_inside_the_output(user, state) -> None:
     run = find_run(user.run(*options, "--output", "out", "sh", "-c", script, code=3)[1])
     user.run("--resume", run)
     assert (user.tree / "out" / "rows").read_text() == "row\nrow\n"
+
+
+def test_a_rerun_waits_for_the_last_save_of_the_cancelled_job(user) -> None:
+    gate = user.home / "gate"
+    os.mkfifo(gate)
+    script = f"cat data/file && exit; trap 'cat {gate} >data/file; exit' TERM; sleep 600 & echo ready >&2; wait"
+    process = user.start("--state", "data", "sh", "-c", script)
+    assert b"ready\n" in process.stderr
+    process.send_signal(signal.SIGINT)
+    finish(process, 130)
+    user.read(code=75)
+    assert user.daemon.run_command("rerun", "last", "--failed").code == 0
+    follower = user.start("--follow", verb="output")
+    assert b"Waiting for the cancelled job to stop and save its state.\n" in follower.stderr
+    gate.write_text("shutdown")
+    assert finish(follower, 0)[0] == b"shutdown"
+
+
+def test_a_command_fails_if_its_state_continues_without_its_output(cluster, user) -> None:
+    script = "test -e data/done || { echo row; touch data/done; exit 3; }"
+    run = find_run(user.run("--state", "data", "--name", "parted", "sh", "-c", script, code=3)[1])
+    for daemon in cluster.daemons:
+        daemon.kill()
+        for path in daemon.data_dir.glob("job-state/*.db"):
+            path.unlink()
+    for daemon in cluster.daemons:
+        daemon.start().wait_until_ready()
+    assert "the output is incomplete" in user.run("--resume", run, code=1)[1]

@@ -196,6 +196,7 @@ COTERIE_COMMANDS = frozenset(
         "state upload",
         "state remove",
         "exec",
+        "output",
     }
 )
 """Commands that need a real coterie. They print only through functions that the other commands cover."""

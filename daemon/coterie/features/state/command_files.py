@@ -23,13 +23,16 @@ FORMAT: Final = b"coterie/command-files/1"
 class CommandFiles:
     """Implements `Tree`. The methods raise OSError.
 
-    `stdout` has the layout of `formats/saved_output.py`. The `others` are restored in order, so a directory must follow
-    any that contains it.
+    `stdout` has the layout of `formats/saved_output.py`. A `state` is restored last, because one of the `outputs` can
+    contain it.
     """
 
-    def __init__(self, stdout: StateDirectory, others: Sequence[StateDirectory]) -> None:
+    def __init__(
+        self, stdout: StateDirectory, outputs: Sequence[StateDirectory], state: StateDirectory | None = None
+    ) -> None:
         self._stdout = stdout
-        self._others = others
+        self._outputs = outputs
+        self._state = state
         self._pipe: int | None = None
 
     def _open_stdout(self) -> AbstractContextManager[int]:
@@ -66,11 +69,13 @@ class CommandFiles:
         assert self._pipe is not None, "saving starts after the pipe has been opened"
         self._replace_file(UNREAD, peek(self._pipe) or None)
         parts = [self._stdout.take_snapshot(lambda _: False, database)]
-        for directory in self._others:
+        for directory in self._outputs:
             if os.path.lexists(directory.top.joinpath(*directory.names)):
                 parts.append(directory.take_snapshot(is_mapped, database))
             else:  # a build often removes its output directory before it writes it again
                 parts.append(Snapshot(database.put(Block()).hex(), 0, 0))
+        if self._state is not None:
+            parts.append(self._state.take_snapshot(is_mapped, database))
         files = sum(part.files for part in parts[1:])
         size = sum(part.size for part in parts)
         if size > STATE_BYTES_MAX or files > ENTRIES_MAX:
@@ -81,7 +86,9 @@ class CommandFiles:
 
     def restore(self, snapshot: Snapshot, database: StateDatabase) -> None:
         root = database.get(bytes.fromhex(snapshot.root))
-        directories = (self._stdout, *self._others)
+        directories = [self._stdout, *self._outputs]
+        if self._state is not None:
+            directories.append(self._state)
         if root.data != FORMAT or len(root.links) != len(directories):
             raise BadMessage("the command's output has an unknown format")
         for directory, link in zip(directories, root.links, strict=True):

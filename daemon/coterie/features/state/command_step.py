@@ -58,11 +58,11 @@ class CommandStep:
                 files.mark(Marker.RUNNING)
         await step.start_saving(contents, files.is_stopping)
 
-    def _create_files(self, *state: StateDirectory) -> CommandFiles:
+    def _create_files(self, state: StateDirectory | None = None) -> CommandFiles:
         workspace = self.call.workspace
         stdout = create_directory(self.call, self.job, workspace.temp / DIRECTORY)
         outputs = [create_directory(self.call, self.job, workspace.source / path) for path in self._read_outputs()]
-        files = CommandFiles(replace(stdout, may_be_mapped=False), [*outputs, *state])
+        files = CommandFiles(replace(stdout, may_be_mapped=False), outputs, state)
         self.job.cleanup.callback(files.close)
         return files
 

@@ -206,3 +206,14 @@ def test_nothing_is_saved_after_a_command_had_to_be_killed(project, files, monke
     StoppedWhenReady(Invocation(())).run(["sh", "-c", "trap '' TERM; touch ready; sleep 600"], capture)
     assert files.is_stopping()
     assert capture.has(Marker.RUNNING)
+
+
+def test_a_missing_output_is_saved_as_empty_but_a_missing_state_is_not(project, tmp_path) -> None:
+    stdout, output, state = (StateDirectory(project, (name,)) for name in (DIRECTORY, "out", "data"))
+    with closing(CommandFiles(stdout, [output], state)) as files, closing(StateDatabase(tmp_path / "db")) as database:
+        files.open_pipe()
+        with pytest.raises(FileNotFoundError):
+            files.take_snapshot(lambda _: False, database)
+        state.create()
+        files.restore(files.take_snapshot(lambda _: False, database), database)
+    assert (project / "out").is_dir()

@@ -10,8 +10,9 @@ from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import ALLOW_ALL
 from coterie_protocols.sync.messages import STATE_VERSION
-from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.model import RunOptions, Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow
+from coterie_protocols.workflow.planning.task_specs import build_task_specs
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_shared_values import ADMIN, PUSH, WORKER, Team, key
 
@@ -59,3 +60,11 @@ async def test_an_older_approver_cannot_release_a_pull_requests_job_on_a_branch(
         assert declare_state(head, node).options.has_state
         with pytest.raises(UserError, match=f"approvers have an older release: .*peer {WORKER}"):
             declare_state(replace(head, git=git | RunMetadata(ref="refs/heads/main")), node)
+
+
+@pytest.mark.parametrize("placement", ["job", "run"])
+@pytest.mark.parametrize("option", ["every: 5m", "save-after-stop: true"])
+def test_only_an_orderly_stop_needs_an_upgraded_machine(placement, option: str) -> None:
+    plan = plan_workflow("a.yml", WORKFLOW.replace("name: prices", option), event="push")
+    [task] = build_task_specs(plan, placement, options=RunOptions(has_state=True))
+    assert ("coterie-0.7" in task.labels) == ("stop" in option)
