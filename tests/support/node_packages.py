@@ -34,9 +34,14 @@ def install_node_packages(*packages: str) -> Path:
 @cache
 def install_python_program(package: str, name: str) -> Path:
     """Install a Python package, given as `name==version`, and return the path of its program `name`."""
-    require_marker("system", f"downloads {package}")
+    return install_python_packages(package) / "bin" / name
+
+
+def install_python_packages(*packages: str) -> Path:
+    """Install exactly these packages, without their dependencies, and return a directory for `PYTHONPATH`."""
+    require_marker("system", f"downloads {' '.join(packages)}")
     command = (sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--target", ".")
-    return _install_cached(command, (package,), {}) / "bin" / name
+    return _install_cached(command, packages, {})
 
 
 def _install_cached(command: tuple[str, ...], packages: tuple[str, ...], files: dict[str, str]) -> Path:
