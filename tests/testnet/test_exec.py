@@ -171,6 +171,8 @@ def test_a_schedules_name_never_gives_the_output_of_another_command(cluster, use
     user.run(*options, "echo unrelated")
     assert user.read("nightly")[0] == b"scheduled\n"
     assert user.run("--resume", "nightly")[0] == b"scheduled\n"
+    user.run("--cron", "0 3 1 1 *", *options, "echo changed")
+    assert "its earlier command" in user.read("nightly")[1]
 
 
 def choose_voters(daemon, *names: str) -> None:

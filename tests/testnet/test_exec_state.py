@@ -2,7 +2,9 @@
 
 import os
 import signal
+import sqlite3
 import sys
+from contextlib import closing
 
 import pytest
 
@@ -117,10 +119,38 @@ def test_the_state_can_be_inside_the_output(user, state) -> None:
     assert (user.tree / "out" / "rows").read_text() == "row\nrow\n"
 
 
+def test_a_new_run_points_to_the_output_of_the_cancelled_one(user) -> None:
+    state = ("--state", "data", "--name", "repeated")
+    process = start_crawler(user, *state)
+    process.send_signal(signal.SIGINT)
+    run = find_run(finish(process, 130)[1])
+    stdout, stderr = finish(start_crawler(user, *state), 0)
+    assert stdout == b"after-shutdown\n"
+    assert f"coterie output {run}" in stderr
+    assert "unclean" not in stderr
+
+
+INSERTER = """
+import os, sqlite3
+database = sqlite3.connect("data/rows.db", isolation_level=None)
+database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE IF NOT EXISTS rows (x)")
+if database.execute("INSERT INTO rows VALUES (1)").lastrowid == 1:
+    os._exit(3)
+database.close()
+"""
+
+
+def test_the_journal_of_an_earlier_delivery_does_not_roll_a_database_back(user) -> None:
+    run = find_run(user.run("--state", "data", "--output", "data", sys.executable, "-c", INSERTER, code=3)[1])
+    assert "rows.db-wal.stale-" in user.run("--resume", run)[1]
+    with closing(sqlite3.connect(user.tree / "data" / "rows.db")) as database:
+        assert database.execute("SELECT count(*) FROM rows").fetchone() == (2,)
+
+
 def test_a_rerun_waits_for_the_last_save_of_the_cancelled_job(user) -> None:
     gate = user.home / "gate"
     os.mkfifo(gate)
-    script = f"cat data/file && exit; trap 'cat {gate} >data/file; exit' TERM; sleep 600 & echo ready >&2; wait"
+    script = f"cat data/file && exit; trap 'cat {gate} >data/file; exit' TERM; (echo ready >&2; sleep 600) & wait"
     process = user.start("--state", "data", "sh", "-c", script)
     assert b"ready\n" in process.stderr
     process.send_signal(signal.SIGINT)

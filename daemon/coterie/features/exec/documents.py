@@ -18,4 +18,5 @@ class ExecRunDocument(TypedDict):
     schedule: str
     is_own: bool
     owner: NotRequired[str]
+    is_superseded: NotRequired[bool]
     schema: Literal["coterie.exec-run/1"]

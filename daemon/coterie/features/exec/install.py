@@ -27,7 +27,7 @@ class ExecRunView:
     """The latest attempt of a command, or an empty `run` if no command has the name.
 
     It `is_own` if this machine has submitted its `first_run`, or has registered its `schedule`. `owner` is the
-    name of the machine that has.
+    name of the machine that has. It `is_superseded` if its schedule has been registered again since.
     """
 
     run: str
@@ -35,6 +35,7 @@ class ExecRunView:
     schedule: str
     is_own: bool
     owner: str = ""
+    is_superseded: bool = False
     schema: Literal["coterie.exec-run/1"] = "coterie.exec-run/1"
 
 
@@ -170,4 +171,7 @@ def _describe(node: Node, first: Run) -> ExecRunView:
     reruns = [run for run in runs.all if run.origin and run.origin.rerun and runs.get_original(run) is first]
     latest = max(filter(runs.is_faithful_rerun, reruns), key=get_run_attempt, default=first)
     owner = _get_owner(node, first)
-    return ExecRunView(latest.id, first.id, _get_schedule(first), owner == node.me, node.members.get_name(owner))
+    schedule = _get_schedule(first)
+    registration = node.coterie.registrations.get(schedule)
+    is_superseded = registration is not None and registration.header.time_ms > _get_time_ms(first)
+    return ExecRunView(latest.id, first.id, schedule, owner == node.me, node.members.get_name(owner), is_superseded)

@@ -7,7 +7,7 @@ import stat
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path, PurePosixPath
-from typing import IO, NamedTuple
+from typing import IO, Final, NamedTuple
 from zipfile import ZipFile, ZipInfo
 
 from coterie.actions.sandbox.untrusted_files import open_directory
@@ -15,6 +15,9 @@ from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.features.exec.invocation import FILES_DIR
 from coterie.features.exec.options import is_in_git, is_within
 from coterie.features.exec.records import Destination, read_record, write_record
+
+JOURNAL_SUFFIXES: Final = ("-wal", "-shm", "-journal", ".wal")
+"""SQLite and DuckDB apply such a file to whichever database has the rest of its name."""
 
 
 class _Delivered(NamedTuple):
@@ -42,15 +45,28 @@ class LocalFiles:
         self.replaced: list[str] = []
         self.unnamed: list[str] = []
         """The files outside the named directories."""
+        self.stale_journals: list[str] = []
+        """The new names of the journals whose databases were replaced."""
 
     @cached_property
     def _earlier(self) -> dict[str, str]:
         return read_deliveries(self._top)
 
     def close(self) -> None:
+        for name in self.replaced:
+            for journal in (name + suffix for suffix in JOURNAL_SUFFIXES):
+                if journal not in self._delivered and os.path.isfile(self._top / journal):
+                    self._set_aside(PurePosixPath(journal))
         if self._delivered:
             present = {name: digest for name, digest in self._earlier.items() if os.path.lexists(self._top / name)}
             write_record(f"files {self._top}", present)
+
+    def _set_aside(self, journal: PurePosixPath) -> None:
+        """The journal of the previous database would silently roll the new one back."""
+        stale = journal.with_name(f"{journal.name}.stale-{os.urandom(4).hex()}")
+        with open_directory(self._top, journal.parts[:-1]) as parent:
+            os.rename(journal.name, stale.name, src_dir_fd=parent, dst_dir_fd=parent)
+        self.stale_journals.append(str(stale))
 
     def extract(self, archive: ZipFile, batch: str) -> None:
         for entry in archive.infolist():

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
-from coterie.features.exec.invocation import WARNINGS_OUTPUT
+from coterie.features.exec.invocation import SINGLE_ARTIFACT, WARNINGS_OUTPUT
 from coterie.features.exec.records import Destination
 from coterie.formats.humanize import format_count, format_names, truncate_to_line
 from coterie.formats.map_progress import TEXT_CHARS_MAX
@@ -58,6 +58,8 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
     code = run["jobs"][0]["outputs"].get("exit_code", "")
     if re.fullmatch(r"[1-9][0-9]{0,2}", code):
         return min(int(code), 255)
+    if run["status"] == "cancelled" and not run.get("maps") and SINGLE_ARTIFACT not in artifacts:
+        print_message("the command has stored no output; a retry also delivers any that was saved with its --state")
     _report_failures(run, failures)
     return 1
 
@@ -77,6 +79,8 @@ def _report_files(files: "LocalFiles", run: "RunDocument") -> bool:
     if files.replaced and has_failed:
         print_message(f"warning: the run did not succeed, but has replaced {format_names(files.replaced)}")
         print_message("hint: to get an earlier run's files back, find it in `coterie list`, and use `coterie output`")
+    if files.stale_journals:
+        print_message(f"the journals of replaced databases were renamed: {format_names(files.stale_journals)}")
     if files.changed:
         print_message(f"error: files that were changed locally were kept: {format_names(files.changed)}")
         print_message(f"hint: to replace them, run: {output} --force")

@@ -113,6 +113,8 @@ class Session:
             return None
         if not found["is_own"]:
             print_message(f"the latest run of {name} is a command of {found.get('owner', 'another machine')}")
+        if found.get("is_superseded"):
+            print_message(f"warning: {name} has not run since it was scheduled again, so this is its earlier command")
         return found
 
     def _find_run(self, target: str) -> "ExecRunDocument":

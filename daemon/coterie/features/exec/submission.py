@@ -7,6 +7,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from coterie.actions.source.value_files import DEFAULT_VALUE_FILES
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.recorded_names import fetch_recorded_names
 from coterie.cli.workflow.git_facts import read_git_facts
@@ -28,7 +29,7 @@ from coterie.features.exec.options import Options, is_within
 from coterie.features.exec.standard_input import pack_stdin
 from coterie.features.exec.tree import LocalTree, append_to_source, open_zip
 from coterie.features.exec.workflow import SCHEDULED_ITEMS_DIR, WorkflowBuilder
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import UserError, format_truncated_list
 
 if TYPE_CHECKING:
     from coterie.formats.documents import NamedStateDocument
@@ -147,6 +148,7 @@ class Submission:
         if name:
             _seed_named_state(self._client, name, directory if has_seed else None)
         elif has_seed:
+            _warn_about_private_seed(directory)
             self._pack_seed(state)
             self._upload_archive(SEED_ARTIFACT)
         return text
@@ -169,6 +171,13 @@ def _check_release(options: Options, outdated: str) -> None:
     if options.state:
         print_message(f"warning: {problem}")
         print_message("a stop loses the command's earlier output, and what it saves at shutdown; upgrade one of them")
+
+
+def _warn_about_private_seed(seed: Path) -> None:
+    """Unlike the source tree, a state travels whole: a program could not continue from a part of it."""
+    names = {*DEFAULT_VALUE_FILES, ".git"}
+    if private := sorted(str(path) for path in seed.rglob(".*") if path.name in names):
+        print_message(f"warning: every machine can read all of the state, including {format_truncated_list(private)}")
 
 
 def _warn_about_discarded_state(options: Options) -> None:
@@ -210,6 +219,7 @@ def _seed_named_state(client: Client, name: str, seed: Path | None) -> None:
     else:
         from coterie.features.state.named.directories import upload_directory
 
+        _warn_about_private_seed(seed)
         upload_directory(client, {"name": name, "only_if_new": True}, seed)
         print_message(f"the state {name} is new, and starts from the local {seed}")
 

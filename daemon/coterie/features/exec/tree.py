@@ -48,6 +48,8 @@ class LocalTree:
         """Return the names of the files that match, or that are in a directory which a pattern names literally."""
         names: list[str] = []
         for pattern in patterns:
+            if "**" in pattern:
+                _refuse_home(pattern.partition("**")[0])
             paths = (
                 self.list_files(pattern)
                 if os.path.exists(pattern)
@@ -65,6 +67,7 @@ class LocalTree:
     def list_files(self, path: str) -> list[str]:
         """Return the name of a file, or the names of all files in a directory."""
         self.to_name(path)  # before a search of the whole machine
+        _refuse_home(path)
         return self._select([path, *map(str, Path(path).rglob("*"))])
 
     def _select(self, paths: Iterable[str]) -> list[str]:
@@ -115,6 +118,13 @@ class LocalTree:
                     archive.write(self.root / name, name)
                 except UnicodeEncodeError:
                     raise UserError(f"the name {name!a} is not UTF-8", "rename the file") from None
+
+
+def _refuse_home(directory: str) -> None:
+    """A link in the source tree can lead there."""
+    target = Path(directory).resolve()
+    if contains_home(target):
+        raise UserError(f"every machine would get all of {target}", f"name only what the command needs in {directory}")
 
 
 def open_zip(path: Path) -> ZipFile:

@@ -11,6 +11,7 @@ from coterie.cli.render.output import get_terminal_width, print_message, support
 from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.client.calls.client import Client
+from coterie.client.calls.connection import StreamEnded
 from coterie.features.exec.invocation import STEP
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.log_lines import TIMESTAMP_CHARS
@@ -131,6 +132,8 @@ class _Display:
                 elif (is_command or text.startswith((_WARNING, *_NOTICES))) and not _SAVE.match(text):
                     shown = strip_control_sequences(text.removeprefix(_WARNING), supports_color(sys.stderr))
                     sys.stderr.write(f"{shown}\n")
+        except StreamEnded:
+            print_message("the command's log has ended early, because a machine has stopped or is unreachable")
         except UserError as error:
             print_message(f"cannot show the command's messages: {error.message}")
 

@@ -1,6 +1,5 @@
 """The step `coterie/state` in a job of `coterie exec`, which also restores and saves the command's output."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import PurePosixPath
 from typing import Annotated, Final
@@ -20,7 +19,7 @@ from coterie.features.state.paired_output import PairedOutput
 from coterie.features.state.snapshots import StateDirectory
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, DIRECTORY, OUTPUTS_INPUT, Marker
 from coterie.system.disk import translate_disk_errors
-from coterie_protocols.names import COMMAND_LABEL, RunId
+from coterie_protocols.names import COMMAND_LABEL, RUN_CHARS_SHOWN, RunId
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run
 
 OUTPUTS_MAX: Final = 100
@@ -45,16 +44,23 @@ class CommandStep:
             files.open_pipe()
         await step.start_saving(contents, files.is_stopping)
 
-    async def run_named(self, named_keeper: Keeper, was_left_unclean: Callable[[], bool]) -> None:
+    async def run_named(self, named_keeper: Keeper, register: Register, name: str) -> None:
         step = StateStep(self.call, self.job, named_keeper)
         files = self._create_files()
         contents = PairedOutput(step.directory, files, self.keeper)
         await restore_contents(self.call, named_keeper, contents)
+        previous = _find_previous_command(register, self.job.attempt, name)
+        if previous is not None and previous.is_cancelled:
+            run = previous.run[:RUN_CHARS_SHOWN]
+            self.call.warn(
+                f"The state continues the cancelled run {run}, but that run's output is not part of this one. "
+                f"To get it, run: coterie output {run}"
+            )
         with translate_disk_errors(self.call.workspace.temp):
             files.open_pipe()
             if contents.is_incomplete:
                 files.mark(Marker.INCOMPLETE)
-            if was_left_unclean():
+            if previous is not None and not previous.has_clean_exit:
                 files.mark(Marker.RUNNING)
         await step.start_saving(contents, files.is_stopping)
 
@@ -78,21 +84,29 @@ class CommandStep:
         return paths
 
 
-def was_left_unclean(register: Register, attempt: JobAttempt, name: str) -> bool:
-    """Return whether another command has saved a named state last, and has not reported a clean exit.
+@dataclass(frozen=True, slots=True)
+class _PreviousCommand:
+    run: RunId
+    is_cancelled: bool
+    has_clean_exit: bool
 
-    Within a run and its reruns, the markers in the saved output say that. They never pass to another run.
+
+def _find_previous_command(register: Register, attempt: JobAttempt, name: str) -> _PreviousCommand | None:
+    """Return the command that has saved a named state last, unless it is this run or one that this run repeats.
+
+    The saved output and its markers never pass to another run, so only the clock says how that command has ended.
     """
     runs = register.node.runs
     own = runs.get(attempt.run)
     if own is None:
-        return False
+        return None
     version = register.read(runs.get_state_access(own, name).address).record.current
     writer = runs.get(RunId(version.run)) if version else None
     if writer is None or get_first_run(writer) == get_first_run(own):
-        return False
+        return None
     spec = writer.specs.get(attempt.claimed_task)
     if spec is None or COMMAND_LABEL not in spec.labels:  # workflows and older commands report nothing
-        return False
+        return None
     result = runs.get_result(writer, spec.id)
-    return result is None or CLEAN_EXIT_OUTPUT not in result.op.outputs
+    has_clean_exit = result is not None and CLEAN_EXIT_OUTPUT in result.op.outputs
+    return _PreviousCommand(writer.id, runs.get_status(writer) == "cancelled", has_clean_exit)

@@ -1,7 +1,6 @@
 """Gives this machine's jobs the action, and makes the machine a holder for the others."""
 
 from dataclasses import replace
-from functools import partial
 
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.contexts import JobAttempt
@@ -9,7 +8,7 @@ from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.features.host import FeatureHost
 from coterie.features.state.action import create_directory, identify_job, read_name, restore_contents, run_state_step
 from coterie.features.state.attempt import AttemptKeeper
-from coterie.features.state.command_step import CommandStep, was_left_unclean
+from coterie.features.state.command_step import CommandStep
 from coterie.features.state.contents import SingleTree
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
 from coterie.features.state.named.install import build_named_keeper, install_named_state
@@ -43,8 +42,7 @@ def install(host: FeatureHost) -> None:
         elif named_keeper is None:
             await CommandStep(call, job, keeper).run_unnamed()
         else:
-            is_unclean = partial(was_left_unclean, named.register, job.attempt, name)
-            await CommandStep(call, job, keeper).run_named(named_keeper, is_unclean)
+            await CommandStep(call, job, keeper).run_named(named_keeper, named.register, name)
 
     async def read_other(call: ActionCall, job: RunningJob, task: str, directory: str) -> None:
         run = node.runs.get(job.attempt.run)

@@ -166,6 +166,24 @@ def test_a_wrapper_that_forwards_the_signal_does_not_double_it(monkeypatch) -> N
     assert run(sys.executable, "-c", FORWARDER)[1] == b"1\n"
 
 
+def test_the_filters_of_a_pipeline_get_what_is_written_at_shutdown() -> None:
+    writer = "trap 'echo last; exit' TERM; (echo first; exec sleep 600) & wait"
+    script = f"({writer}) | cat | (read row; touch ready; tr a-z A-Z)"
+    assert run("sh", "-c", script)[1] == b"LAST\n"
+
+
+def test_a_program_that_is_fed_by_a_pipeline_gets_the_signal() -> None:
+    os.mkfifo("full")
+    feeder = "dd if=/dev/zero bs=4096 oflag=nonblock; echo >full; sleep 600"
+    reader = "trap 'echo stopped; exit' TERM; read line <full; (touch ready; exec sleep 600) & wait"
+    assert run("sh", "-c", f"({feeder}) | ({reader})")[1] == b"stopped\n"
+
+
+def test_a_filter_writes_what_it_has_buffered_for_a_program_without_a_handler() -> None:
+    script = "(printf 'first\\nrow\\n'; sleep 600) | (read line; touch ready; sort)"
+    assert run("sh", "-c", script)[1] == b"row\n"
+
+
 def test_changed_files_are_named_unless_they_are_kept_or_caches(project, tmp_path) -> None:
     home = tmp_path / "home"
     run("sh", "-c", "mkdir ../home out; touch same edited deleted")
@@ -217,3 +235,20 @@ def test_a_missing_output_is_saved_as_empty_but_a_missing_state_is_not(project, 
         state.create()
         files.restore(files.take_snapshot(lambda _: False, database), database)
     assert (project / "out").is_dir()
+
+
+def test_a_seed_with_secrets_is_named(project, capsys) -> None:
+    (project / "data" / "sub").mkdir(parents=True)
+    (project / "data" / "sub" / ".env").write_text("KEY=1")
+    build_job(["--state", "data", "true"])
+    assert "including data/sub/.env" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("pattern", ["link/", "link/**"])
+def test_a_home_directory_is_not_included_through_a_link(project, tmp_path, monkeypatch, pattern: str) -> None:
+    (tmp_path / "home").mkdir()
+    (tmp_path / "home" / "key").touch()
+    (project / "link").symlink_to(tmp_path / "home")
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    with pytest.raises(UserError, match="every machine would get all of"):
+        build_job(["--include", pattern, "true"])

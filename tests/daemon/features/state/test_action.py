@@ -115,7 +115,7 @@ async def stop_when_ready(harness, script: str, is_graceful: bool) -> None:
 
 @pytest.mark.parametrize("is_graceful", [True, False])
 async def test_an_orderly_stop_saves_what_a_shells_child_writes_at_shutdown(harness, is_graceful: bool) -> None:
-    child = 'trap "coterie state save && echo shutdown >data/file; exit" TERM; sleep 600 & echo ready$?; wait'
+    child = 'trap "coterie state save && echo shutdown >data/file; exit" TERM; (echo ready$?; sleep 600) & wait'
     await stop_when_ready(harness, f"sh -c '{child}'; echo never >data/file", is_graceful)
     assert await harness.read_saved() == "shutdown"
 

@@ -2,6 +2,7 @@
 
 import io
 import os
+import select
 import stat
 from collections.abc import Iterator
 
@@ -102,6 +103,41 @@ def is_stopped(pid: int) -> bool:
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return False
     return True
+
+
+def has_handler(pid: int, number: int) -> bool:
+    """Return whether a process catches a signal."""
+    try:
+        with open_proc_file(f"{pid}/status") as file:
+            masks = [int(line.split()[1], 16) for line in file if line.startswith(b"SigCgt:")]
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return False
+    return any(mask >> (number - 1) & 1 for mask in masks)
+
+
+def find_pipe(pid: int, descriptor: int) -> str | None:
+    """Return the name of the anonymous pipe that a process has under this number, if it is one."""
+    path, parent = _locate(f"{pid}/fd/{descriptor}")
+    try:
+        target = os.readlink(path, dir_fd=parent)
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return None
+    return target if target.startswith("pipe:") else None
+
+
+def is_output_full(pid: int) -> bool:
+    """Return whether the pipe that a process has as its standard output can take no more."""
+    path, parent = _locate(f"{pid}/fd/1")
+    try:
+        pipe = os.open(path, os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=parent)
+    except OSError:
+        return False  # the process has exited or changed its user
+    try:
+        poll = select.poll()
+        poll.register(pipe, select.POLLOUT)
+        return not poll.poll(0)
+    finally:
+        os.close(pipe)
 
 
 def find_owner(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int | None:
