@@ -113,12 +113,17 @@ def json_option(command: Command) -> Command:
     return click.option("--json", "as_json", is_flag=True, help="Print JSON with stable keys.")(command)
 
 
-def daemon_options(command: Command) -> Command:
-    """Add `--socket` and `--json`."""
-    socket = click.option(
+def socket_option(command: Command) -> Command:
+    """Add `--socket`."""
+    option = click.option(
         "--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon."
     )
-    return socket(json_option(command))
+    return option(command)
+
+
+def daemon_options(command: Command) -> Command:
+    """Add `--socket` and `--json`."""
+    return socket_option(json_option(command))
 
 
 def get_client(socket: Path | None) -> "Client":

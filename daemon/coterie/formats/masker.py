@@ -206,7 +206,8 @@ class Masker:
 
     def _add_encoding(self, text: str, margin: Margin) -> Iterator[str]:
         """Register an encoding, and yield its prefix if the prefix is new."""
-        prefix, existing_margin = text[:PREFIX_CHARS], self._margins.get(text)
+        prefix = text[:PREFIX_CHARS]
+        existing_margin = self._margins.get(text)
         if existing_margin is None:
             self._encoded_chars += len(text)
             if prefix not in self._by_prefix:
@@ -261,7 +262,8 @@ class _VisibleText:
 
     def __init__(self, original: str) -> None:
         parts: list[str] = []
-        self._starts, self._skipped = [0], [0]
+        self._starts = [0]
+        self._skipped = [0]
         position = length = 0
         for match in _INVISIBLE.finditer(original):
             parts.append(original[position : match.start()])
@@ -306,7 +308,8 @@ def _merge(ranges: list[Range], start: int, end: int) -> None:
     """Add a range and merge any overlaps. Because of its margin, the new range may start before earlier ranges."""
     while ranges and start <= ranges[-1][1]:
         last = ranges.pop()
-        start, end = min(start, last[0]), max(end, last[1])
+        start = min(start, last[0])
+        end = max(end, last[1])
     ranges.append((start, end))
 
 

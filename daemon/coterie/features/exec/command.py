@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option
+from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option, socket_option
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
 
@@ -114,7 +114,7 @@ def exec_command(
 
 
 @click.command("output", epilog="Example:  coterie output prices > prices.jsonl")
-@click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon.")
+@socket_option
 @click.option("--follow", "-f", is_flag=True, help="Wait for a run that has not finished, and show its log.")
 @click.option(
     "--output", "outputs", multiple=True, metavar="DIR", help="Write this --output directory of the run here."

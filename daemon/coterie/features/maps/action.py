@@ -87,7 +87,8 @@ class _Server:
             case "fetch":
                 return await self._fetch(request.name)
             case "mask":
-                masker, text = self.call.masker, request.text
+                masker = self.call.masker
+                text = request.text
                 if request.chars_max and len(text) > request.chars_max:
                     text = text[: masker.find_split(text, request.chars_max)]
                 return masker.mask(text)

@@ -143,7 +143,9 @@ class RunningTasks:
     async def _run(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, scope: trio.CancelScope) -> None:
         started_ms = self.wall_ms()
         result: TaskResult | None = None
-        reason, ineligible, declined = "", False, False
+        reason = ""
+        ineligible = False
+        declined = False
         store = self._create_artifact_store(task, blob_fetcher)
         try:
             with scope, self._track_unfinished(task):

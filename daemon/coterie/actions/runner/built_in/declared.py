@@ -3,6 +3,8 @@
 from typing import Final
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction
+from coterie.formats.saved_output import OUTPUTS_INPUT
+from coterie_protocols.names import SAVE_AFTER_STOP
 
 
 async def _refuse(call: ActionCall) -> None:
@@ -10,6 +12,6 @@ async def _refuse(call: ActionCall) -> None:
 
 
 STATE: Final = BuiltInAction(
-    main=_refuse, inputs=("path", "every", "name", "save-after-stop", "command-outputs"), enters_container=True
+    main=_refuse, inputs=("path", "every", "name", SAVE_AFTER_STOP, OUTPUTS_INPUT), enters_container=True
 )
 ENGINE: Final = BuiltInAction(main=_refuse)
