@@ -34,6 +34,7 @@ from coterie.cluster.repair.departures import Departures
 from coterie.cluster.repair.exchange import REPAIR_SERVICE
 from coterie.cluster.repair.local_files import DiskFiles
 from coterie.cluster.repair.repairer import Repairer
+from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.cluster.retention.collector import BlobCollector
 from coterie.cluster.retention.disk import DiskService
 from coterie.cluster.retention.inventory import Inventory
@@ -156,6 +157,7 @@ def build_services(
         node=node,
         blobs=components.blobs,
         blob_fetcher=blob_fetcher,
+        run_blobs=RunBlobs(node, components.blobs, blob_fetcher, files, repairer),
         streams=network.streams,
         singleton_tasks=singleton_tasks,
         inventory=inventory,

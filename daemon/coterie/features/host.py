@@ -11,6 +11,7 @@ from coterie.actions.runner.plans import RunPlanCache
 from coterie.api.services import ApiExtensions
 from coterie.cluster.interface import MapSummary, RunViews
 from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.cluster.retention.inventory import Inventory
 from coterie.cluster.runs.links import RunLinks
@@ -68,6 +69,7 @@ class FeatureHost:
     node: Node
     blobs: Blobs
     blob_fetcher: BlobFetcher
+    run_blobs: RunBlobs
     streams: MemberStreams
     singleton_tasks: SingletonTasks
     inventory: Inventory

@@ -43,7 +43,7 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import PAUSE_S_MAX
 
-_RUN_ID_CHARS_MAX: Final = 32
+RUN_ID_CHARS_MAX: Final = 32
 
 
 def parse_submit_untrusted(fields: Fields) -> Submit:
@@ -183,7 +183,7 @@ def _parse_optional_rerun(value: object) -> Rerun | None:
 
 
 def _parse_first_run(value: object) -> RunId | None:
-    return RunId(value) if isinstance(value, str) and 0 < len(value) <= _RUN_ID_CHARS_MAX else None
+    return RunId(value) if isinstance(value, str) and 0 < len(value) <= RUN_ID_CHARS_MAX else None
 
 
 def _parse_optional_facts(value: object) -> RunFacts | None:
@@ -234,7 +234,7 @@ def parse_pair_untrusted(value: object) -> tuple[str, str]:
 
 def parse_run_id_untrusted(fields: Fields) -> RunId:
     """Parse the `run` field of an op. Raise BadMessage if it is malformed."""
-    return RunId(fields.text("run", _RUN_ID_CHARS_MAX))
+    return RunId(fields.text("run", RUN_ID_CHARS_MAX))
 
 
 def parse_artifact_untrusted(value: object) -> Artifact:

@@ -10,7 +10,7 @@ from coterie.cluster.members.lookup import find_member
 from coterie.cluster.repair.local_files import DiskFiles
 from coterie.cluster.repair.repairer import Repairer
 from coterie.cluster.repair.views import HandOverView, LostFilesView
-from coterie.cluster.retention.blob_references import BlobReference, find_blob_references
+from coterie.cluster.retention.blob_references import BlobReference, find_blob_references, list_attached_references
 from coterie.node.interface import Node
 from coterie.node.ports.network import Unreachable
 from coterie_protocols.encoding import Cid
@@ -77,6 +77,7 @@ class Departures:
         inventory = self.files.inventory
         listing = await inventory.scan()
         references = await find_blob_references(inventory.store.replay())
+        references = list_attached_references(listing.attached) | references
         oldest_ms = self.files.compute_oldest_ms()
         missing = {
             cid: reference

@@ -1,6 +1,6 @@
 """The stream service through which members compare their files and offer copies. See SPEC.md section 10."""
 
-from collections.abc import Awaitable, Callable, Container, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 from math import inf
@@ -17,7 +17,8 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.sync.messages import REPAIR_VERSION
+from coterie_protocols.scheduling.runs.run_numbers import get_first_run
+from coterie_protocols.sync.messages import COMMAND_VERSION, REPAIR_VERSION
 
 REPAIR_SERVICE: Final = "repair"
 FILES_PER_REQUEST_MAX: Final = 2048
@@ -37,7 +38,7 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    action: Literal["compare", "copy", "copy-now", "hand-over", "progress"]
+    action: Literal["compare", "attach", "copy", "copy-now", "hand-over", "progress"]
     cids: Annotated[tuple[BlobCid, ...], Field(max_length=FILES_PER_REQUEST_MAX)] = ()
     files: Annotated[tuple[File, ...], Field(max_length=FILES_PER_REQUEST_MAX)] = ()
 
@@ -68,12 +69,18 @@ class RepairClient:
             await self._ask_about(member, _Request("compare", cids=batch), batch, stored.add)
         return stored
 
+    async def attach(self, member: PeerId, files: Sequence[File]) -> set[Cid]:
+        """Return those of the attached files that a member stores. It records their series before it answers."""
+        stored: set[Cid] = set()
+        for batch in _split(files):
+            await self._ask_about(member, _Request("attach", files=batch), [file.cid for file in batch], stored.add)
+        return stored
+
     async def offer(
         self, member: PeerId, files: Sequence[File], is_urgent: bool, on_copy: Callable[[Cid], None]
     ) -> None:
         """Ask a member to store copies, and report each one as soon as it is durable."""
-        for start in range(0, len(files), FILES_PER_REQUEST_MAX):
-            batch = tuple(files[start : start + FILES_PER_REQUEST_MAX])
+        for batch in _split(files):
             request = _Request("copy-now" if is_urgent else "copy", files=batch)
             await self._ask_about(member, request, [file.cid for file in batch], on_copy)
 
@@ -142,6 +149,11 @@ class RepairServer:
                 stored = await self.files.select_stored(request.cids)
                 is_staying = not self.is_leaving()
                 await stream.send_all(b"".join(_YES if is_staying and cid in stored else _NO for cid in request.cids))
+            case "attach":
+                stored = await self.files.attach(request.files, member)
+                if self.is_leaving():
+                    stored = set()
+                await stream.send_all(b"".join(_YES if file.cid in stored else _NO for file in request.files))
             case "copy" | "copy-now":
                 sender, answers = trio.open_memory_channel[bytes](0)
                 async with trio.open_nursery() as nursery:
@@ -157,14 +169,22 @@ class RepairServer:
             allowance = Allowance() if is_required else await self.files.measure_allowance()
             for file in request.files:
                 started_at = trio.current_time()
-                is_stored = self._accepts_copies() and allowance.take(file) and await self._copy(member, file)
+                is_stored = self._accepts(file) and allowance.take(file) and await self._copy(member, file)
                 # A hand-over that began during the transfer does not know of this file.
                 await answers.send(_YES if is_stored and not self.is_leaving() else _NO)
                 if request.action == "copy":
                     await trio.sleep(min(trio.current_time() - started_at, PAUSE_S_MAX))
 
-    def _accepts_copies(self) -> bool:
-        return not self.is_leaving() and accepts_copies(self.replica, self.replica.me)
+    def _accepts(self, file: File) -> bool:
+        me = self.replica.me
+        if self.is_leaving() or not self.replica.capacity.fitness.is_fit(me):
+            return False
+        return accepts_copies(self.replica, me) or self._is_own_result(file)
+
+    def _is_own_result(self, file: File) -> bool:
+        """Return whether a file belongs to an unfinished run of this machine, which takes it whatever its roles."""
+        runs = (run for run in self.replica.runs.unfinished if get_first_run(run) in file.series)
+        return any(run.origin is not None and run.origin.submitter == self.replica.me for run in runs)
 
     async def _copy(self, member: PeerId, file: File) -> bool:
         try:
@@ -177,6 +197,25 @@ class RepairServer:
 def accepts_copies(replica: ReplicaQueries, member: PeerId) -> bool:
     has_role = replica.members.may(member, "work") or replica.members.may(member, "admin")
     return has_role and replica.capacity.fitness.is_fit(member)
+
+
+def can_hold(replica: ReplicaQueries, member: PeerId, file: File) -> bool:
+    """Return whether a member's copy would count. An earlier release would evict an attached file as unreferenced."""
+    return not file.series or replica.members.get_version(member) >= COMMAND_VERSION
+
+
+def _split(files: Iterable[File]) -> Iterator[tuple[File, ...]]:
+    """Divide files into requests. Each series counts as another file, so that a request fits in MESSAGE_BYTES_MAX."""
+    batch: list[File] = []
+    count = 0
+    for file in files:
+        if count + 1 + len(file.series) > FILES_PER_REQUEST_MAX:
+            yield tuple(batch)
+            batch, count = [], 0
+        batch.append(file)
+        count += 1 + len(file.series)
+    if batch:
+        yield tuple(batch)
 
 
 async def _forward(answers: trio.MemoryReceiveChannel[bytes], stream: trio.abc.SendStream) -> None:

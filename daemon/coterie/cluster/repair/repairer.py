@@ -13,7 +13,7 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.cluster.repair.exchange import RepairClient, RepairServer, accepts_copies
+from coterie.cluster.repair.exchange import RepairClient, RepairServer, accepts_copies, can_hold
 from coterie.cluster.repair.local_files import File, LocalFiles
 from coterie.cluster.repair.views import HandOverView, SingleCopiesView
 from coterie.cluster.retention.eviction import DAY_S
@@ -21,6 +21,7 @@ from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.backoff import increase_backoff
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
@@ -52,6 +53,8 @@ class Repairer:
         """The sizes of the items in `stores` that the last hand-over has not placed."""
         self._holders: dict[Cid, PeerId] = {}
         """Another member that has each file."""
+        self._series: dict[Cid, frozenset[RunId]] = {}
+        """The series of each attached file when its holder confirmed it. A holder must learn those added later."""
         self._checked_at: dict[PeerId, float] = {}
         """When each online member last confirmed all files that it is the holder of."""
         self._offline_since: dict[PeerId, float] = {}
@@ -94,6 +97,11 @@ class Repairer:
             await self._hand_over.wait()
         remaining = None if self._single is None else _summarize(self._single.values(), self._unplaced)
         return HandOverView(remaining, self._hand_over.is_set())
+
+    def schedule_round(self) -> None:
+        """Report a new file that no event names."""
+        if len(self._node.members) > 1:
+            self._schedule(ROUND_INTERVAL_S)
 
     def _schedule(self, delay_s: float) -> None:
         self._pause.deadline = min(self._pause.deadline, trio.current_time() + delay_s)
@@ -170,11 +178,11 @@ class Repairer:
         count = len(single)
 
         def record_copy(holder: PeerId, cid: Cid) -> None:
-            self._holders[cid] = holder
-            del single[cid]
+            self._record_holder(single.pop(cid), holder)
 
         for member in self._list_receivers():
-            files = sorted(single.values(), key=lambda file: (file.is_required, file.used_ms), reverse=True)
+            files = [file for file in single.values() if can_hold(self._node, member, file)]
+            files.sort(key=lambda file: (file.is_required, file.used_ms), reverse=True)
             try:
                 await self.client.offer(member, files, is_urgent, partial(record_copy, member))
             except Unreachable as error:
@@ -187,31 +195,48 @@ class Repairer:
     async def _find_single(self) -> dict[Cid, File]:
         files = {file.cid: file for file in await self._files.list_files()}
         counted = self._list_counted()
-        self._holders = {cid: peer for cid, peer in self._holders.items() if cid in files and peer in counted}
+        self._holders = {
+            cid: peer
+            for cid, peer in self._holders.items()
+            if cid in files and peer in counted and self._knows_series(peer, files[cid])
+        }
+        self._series = {cid: series for cid, series in self._series.items() if cid in self._holders}
         members = self.client.list_members()
         # Doubtful answers are confirmed first, so that every member is asked about the files that they no longer cover.
         for member in members:
             if self._checked_at.get(member, -inf) + AWAY_S_MAX <= trio.current_time():
-                held = [cid for cid, holder in self._holders.items() if holder == member]
+                held = [files[cid] for cid, holder in self._holders.items() if holder == member]
                 if await self._compare(member, held):
                     self._checked_at[member] = trio.current_time()
         for member in members:
-            await self._compare(member, [cid for cid in files if cid not in self._holders])
+            await self._compare(member, [file for file in files.values() if file.cid not in self._holders])
         return {cid: file for cid, file in files.items() if cid not in self._holders}
 
-    async def _compare(self, member: PeerId, cids: list[Cid]) -> bool:
+    def _record_holder(self, file: File, holder: PeerId) -> None:
+        self._holders[file.cid] = holder
+        if file.series:
+            self._series[file.cid] = frozenset(file.series)
+        else:
+            self._series.pop(file.cid, None)
+
+    def _knows_series(self, holder: PeerId, file: File) -> bool:
+        return can_hold(self._node, holder, file) and self._series.get(file.cid, frozenset()).issuperset(file.series)
+
+    async def _compare(self, member: PeerId, files: list[File]) -> bool:
         """Record which of these files a member has, and return whether it has answered."""
+        attached = [file for file in files if file.series and can_hold(self._node, member, file)]
         try:
-            stored = await self.client.compare(member, cids)
+            stored = await self.client.compare(member, [file.cid for file in files if not file.series])
+            stored |= await self.client.attach(member, attached)
         except Unreachable as error:
             log.info("cannot compare files", peer=self._node.members.get_name(member), reason=str(error))
             self._schedule(self._retry_s)
             return False
-        for cid in cids:
-            if cid in stored:
-                self._holders[cid] = member
-            elif self._holders.get(cid) == member:
-                del self._holders[cid]
+        for file in files:
+            if file.cid in stored:
+                self._record_holder(file, member)
+            elif self._holders.get(file.cid) == member:
+                del self._holders[file.cid]
         return True
 
 

@@ -7,6 +7,7 @@ from typing import Any, Final, Literal, NamedTuple, cast
 import libipld
 import trio
 
+from coterie.cluster.retention.attached_blobs import AttachedBlob
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 
@@ -40,6 +41,11 @@ async def find_blob_references(events: Iterable[bytes]) -> dict[Cid, BlobReferen
         if number % EVENTS_PER_CHECKPOINT == EVENTS_PER_CHECKPOINT - 1:
             await trio.lowlevel.checkpoint()
     return references
+
+
+def list_attached_references(attached: Mapping[Cid, AttachedBlob]) -> dict[Cid, BlobReference]:
+    """Describe attached blobs as artifacts of the series that retains them for longest."""
+    return {cid: BlobReference(cid, "artifacts", blob.series[0]) for cid, blob in attached.items()}
 
 
 def _iter_references(op: Mapping[str, Any]) -> Iterator[BlobReference]:

@@ -139,7 +139,8 @@ class BlobCollector:
         compressed = await trio.to_thread.run_sync(self._compress, [blob for blob in cold if blob.is_file])
         self.quotas.shrink(compressed)
         self.is_settled = len(cold) == len(listing.idle) and not compressed
-        await self._remove_excess()  # Do this last, because compression may already have freed enough space.
+        await self._remove_excess()  # Do this now, because compression may already have freed enough space.
+        await self.inventory.remove_obsolete_attachments()
 
     async def _remove_expired(self) -> BlobListing:
         """Delete expired files, and return the listing from before the deletion."""
@@ -172,7 +173,7 @@ class BlobCollector:
                 await spares.trim(self.inventory.compute_spare_bytes_max(), self.blobs.has)
             if (images := self.inventory.images) is not None:
                 await images.trim(self.inventory.compute_image_bytes_max())
-            cache_blobs = [blob for blob in listing.stored if blob.cid in caches]
+            cache_blobs = [blob for blob in listing.stored if blob.cid in caches and blob.cid not in listing.attached]
             evicted = set(
                 await self._evict(
                     Eviction(select_least_recently_used(cache_blobs, self.cache_bytes_max, now_ms), SIZE_LIMIT_REASON)

@@ -13,7 +13,7 @@ import trio
 from coterie.actions.runner.spares import SPARES_DIR
 from coterie.actions.sandbox.processes.limits import measure_tree
 from coterie.cluster.repair.views import SingleCopiesView
-from coterie.cluster.retention.blob_references import BlobReference, find_blob_references
+from coterie.cluster.retention.blob_references import BlobReference, find_blob_references, list_attached_references
 from coterie.cluster.retention.collector import BlobCollector
 from coterie.cluster.retention.eviction import RetentionLimits
 from coterie.cluster.retention.feature_stores import FeatureStore
@@ -67,6 +67,7 @@ class DiskService:
         """Measure the disk usage by kind of data and by workflow."""
         inventory = self.inventory
         references, listing = await find_blob_references(inventory.store.replay()), await inventory.scan()
+        references = list_attached_references(listing.attached) | references
         limits = inventory.compute_limits(listing.evictable)
         directories = await trio.to_thread.run_sync(_measure_directories, self.data_dir)
         return DiskView(

@@ -10,11 +10,13 @@ import trio
 from coterie.actions.runner.images.image_space import ImageSpace
 from coterie.actions.runner.job_images.store import JobImageStore
 from coterie.actions.runner.spares import Spares
+from coterie.cluster.retention.attached_blobs import AttachedBlob, find_attached_blobs
 from coterie.cluster.retention.eviction import RetentionLimits
 from coterie.cluster.retention.gc_roots import find_required_blobs
 from coterie.formats.humanize import format_binary_size
-from coterie.node.ports.blobs import StoredBlob
+from coterie.node.ports.blobs import Attachment, StoredBlob
 from coterie.node.ports.events import Store
+from coterie.node.store.blobs.attachments.store import AttachmentStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.queries.interface import ReplicaQueries
@@ -40,6 +42,12 @@ log = structlog.get_logger(__name__)
 
 class InventoryBlobs(Protocol):
     """The blob store operations that the inventory needs."""
+
+    attachments: AttachmentStore
+
+    def has(self, cid: Cid) -> bool:
+        """Return whether the blob is stored. Thread-safe."""
+        ...
 
     def list_blobs(self) -> list[StoredBlob]:
         """Return all stored blobs. Thread-safe."""
@@ -73,6 +81,8 @@ class BlobListing(NamedTuple):
     idle: list[StoredBlob]
     required: set[Cid]
     """The blobs that unfinished and pinned runs, registered workflows and images need, whether stored or not."""
+    attached: dict[Cid, AttachedBlob]
+    """The blobs that are attached to a series in the clock, whether stored or not."""
 
 
 @dataclass(slots=True)
@@ -109,7 +119,13 @@ class Inventory:
     async def scan(self) -> BlobListing:
         """List and classify the stored blobs. May raise UserError."""
         required = await find_required_blobs(self.replica)
+        # Attachments are read first. A blob that is attached later is also touched, so its grace period protects it.
+        attachments = await trio.to_thread.run_sync(self.blobs.attachments.list_all)
+        attached = await find_attached_blobs(self.replica, attachments)
+        required |= {cid for cid, blob in attached.items() if blob.is_required}
         stored = await trio.to_thread.run_sync(self.blobs.list_blobs)
+        now_ms = unix_ms()
+        stored = [attached[blob.cid].adjust_age(blob, now_ms) if blob.cid in attached else blob for blob in stored]
         if self.images is not None:
             await self.images.scan()
         if self.blobs.get_legacy_cutoff_ms() is None:
@@ -128,7 +144,26 @@ class Inventory:
         legacy_cutoff_ms = self.get_legacy_cutoff_ms()
         runs_bytes = self.clock_bytes() if self.store.get_metadata(LEGACY_RUNS_KEY) == RETAIN else 0
         self.legacy_bytes = runs_bytes + sum(blob.bytes for blob in evictable if blob.used_ms < legacy_cutoff_ms)
-        return BlobListing(stored, evictable, idle, required)
+        return BlobListing(stored, evictable, idle, required, attached)
+
+    async def remove_obsolete_attachments(self) -> None:
+        """Remove the attachments whose series has been pruned, or whose blob is gone and not required.
+
+        A required blob that is gone stays attached, so that it is reported as lost. May raise UserError.
+        """
+        attachments = await trio.to_thread.run_sync(self.blobs.attachments.list_all)
+        attached = await find_attached_blobs(self.replica, attachments)
+        horizon_ms = self.replica.log.horizon_ms
+
+        def is_needed(attachment: Attachment) -> bool:
+            blob = attached.get(attachment.blob)
+            if blob is not None and attachment.series in blob.series:
+                return blob.is_required or self.blobs.has(attachment.blob)
+            # A copy can arrive before the event that submits its run.
+            return attachment.attached_ms >= horizon_ms and self.blobs.has(attachment.blob)
+
+        if attachments:
+            await trio.to_thread.run_sync(self.blobs.attachments.remove, attachments, is_needed)
 
     def compute_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
         """Return the retention limits, counting the space used by evictable blobs, images and spares as available."""

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
     from coterie_protocols.encoding import Cid
     from coterie_protocols.formats.chunk_list import Chunk
+    from coterie_protocols.names import RunId
 
 
 class BlobTooLarge(UserError):
@@ -38,6 +39,14 @@ class StoredBlob(NamedTuple):
     bytes: int
     used_ms: int
     is_file: bool = True
+
+
+class Attachment(NamedTuple):
+    """The record that a blob belongs to a series of runs, which the ID of its first run identifies."""
+
+    blob: Cid
+    series: RunId
+    attached_ms: int
 
 
 class Blobs(Protocol):

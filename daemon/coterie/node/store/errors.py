@@ -15,6 +15,10 @@ _LOST_BLOBS_HINT = (
     "run `coterie up -d`; this machine loses its compressed logs, artifacts, source trees and caches, and fetches them "
     "when needed if another machine has them"
 )
+ATTACHMENTS_FILE = "attachments.db"
+_LOST_ATTACHMENTS_HINT = (
+    "run `coterie up -d`; this machine may delete its results of lists early, until their other holders remind it"
+)
 _PRIMARY_CODE = 0xFF  # the low byte of an extended result code: sqlite.org/rescode.html
 
 
@@ -49,7 +53,8 @@ def translate_store_errors(path: Path) -> Generator[None, None, None]:
 
 def build_corruption_error(path: Path, detail: str) -> StoreFailed:
     """Return the error for a corrupt database file."""
-    next_step = _LOST_BLOBS_HINT if path.name == BLOB_DATABASE_FILE else LOST_STORE_HINT
+    hints = {BLOB_DATABASE_FILE: _LOST_BLOBS_HINT, ATTACHMENTS_FILE: _LOST_ATTACHMENTS_HINT}
+    next_step = hints.get(path.name, LOST_STORE_HINT)
     return StoreFailed(
         f"{path} is corrupt or not a database: {detail}",
         f"stop the daemon, move the database aside with `{build_move_aside_command(path)}`, and {next_step}",

@@ -110,8 +110,10 @@ class DiskQuotas:
     def put_file(self, blobs: Blobs, path: Path, member: PeerId | None) -> Cid:
         """Store a file and charge it to a member. Raise QuotaExceeded or UserError on failure."""
         with self.open_reservation(member) as reservation:
-            reservation.add(_get_file_size(path))
+            size = _get_file_size(path)
+            reservation.add(size)
             blob = blobs.put_file(path)
+            reservation.add(max(0, blobs.get_size(blob) - size))  # a job may still have been writing the file
             reservation.commit(blob)
         return blob
 

@@ -1,4 +1,4 @@
-"""The SQLite database next to the blob files. It holds compressed blobs and blob metadata."""
+"""The SQLite databases next to the blob files. They hold compressed blobs and blob metadata."""
 
 import shutil
 import sqlite3
@@ -23,9 +23,9 @@ _INCREMENTAL: Final = 2
 class BlobDatabase:
     """A thread-safe database in which readers never wait for writers. Methods raise StoreFailed."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, migrations_package: str = "coterie.node.store.blobs") -> None:
         self.path = path
-        self._writer = open_database(path, load_migrations("coterie.node.store.blobs"), any_thread=True)
+        self._writer = open_database(path, load_migrations(migrations_package), any_thread=True)
         self._write_lock = threading.Lock()
         self._read_lock = threading.Lock()
         with translate_store_errors(path):

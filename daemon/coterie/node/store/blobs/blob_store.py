@@ -25,11 +25,12 @@ import structlog
 import trio
 
 from coterie.node.ports.blobs import BlobRemoval, StoredBlob
+from coterie.node.store.blobs.attachments.store import AttachmentStore
 from coterie.node.store.blobs.blob_database import BlobDatabase
 from coterie.node.store.blobs.compressed_blobs import HEAD_BYTES, CompressedBlobs, is_worth_compressing
 from coterie.node.store.blobs.file_blobs import FileBlobs, matches_cid
 from coterie.node.store.blobs.reserve_file import allocate_reserve, release_reserve
-from coterie.node.store.errors import BLOB_DATABASE_FILE, StoreFailed
+from coterie.node.store.errors import ATTACHMENTS_FILE, BLOB_DATABASE_FILE, StoreFailed
 from coterie.system.disk import is_disk_full, translate_disk_errors, write_with_reserve
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
@@ -54,6 +55,7 @@ class BlobStore(FileBlobs):
         super().__init__(directory, blob_bytes_max)
         self._database = BlobDatabase(directory / BLOB_DATABASE_FILE)
         self._compressed = CompressedBlobs(self._database)
+        self.attachments = AttachmentStore(directory / ATTACHMENTS_FILE)
         self._removal_lock = threading.Lock()
         self._incompressible = set[Cid]()
         self._used_ms: dict[Cid, int] = {}
@@ -297,4 +299,5 @@ class BlobStore(FileBlobs):
         self.remove(cid)
 
     def close(self) -> None:
+        self.attachments.close()
         self._database.close()

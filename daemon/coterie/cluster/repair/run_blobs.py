@@ -1,0 +1,113 @@
+"""Stores, copies and fetches the blobs of a run that no event names, such as the results of a list's items.
+
+Every holder attaches such a blob to the run's series, which is how retention and repair know of it. See
+`retention/attached_blobs.py`.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import structlog
+import trio
+
+from coterie.cluster.repair.exchange import can_hold, rank_holders
+from coterie.cluster.repair.local_files import File, LocalFiles
+from coterie.cluster.repair.repairer import Repairer
+from coterie.node.interface import Node
+from coterie.node.ports.blobs import Blobs
+from coterie.node.ports.network import Unreachable
+from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import TryLater
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_numbers import get_first_run
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class RunBlobs:
+    """`run` can be any run of a series. The methods raise TryLater if this machine does not know it."""
+
+    node: Node
+    blobs: Blobs
+    fetcher: BlobFetcher
+    files: LocalFiles
+    repairer: Repairer
+
+    async def store(self, path: Path, run: RunId, account: PeerId | None) -> Cid:
+        """Store a copy of a file at the expense of `account`, and attach it. Raise UserError on failure."""
+        known_run = self._get_run(run)
+        blob = await trio.to_thread.run_sync(self.fetcher.quotas.put_file, self.blobs, path, account)
+        await self._attach(blob, known_run, account)
+        return blob
+
+    async def fetch(self, blob: Cid, run: RunId, sources: Sequence[PeerId], account: PeerId | None = None) -> None:
+        """Make a blob local at the expense of `account`, and attach it. Raise TryLater or UserError on failure."""
+        known_run = self._get_run(run)
+        await self.fetcher.require((blob,), sources, member=account)
+        await self._attach(blob, known_run, account)
+
+    async def copy(self, blob: Cid, run: RunId) -> bool:
+        """Give one other member a copy of a local blob, and return whether one has stored and attached it."""
+        known_run = self._get_run(run)
+        file = self._describe(blob, known_run)
+        copies: list[Cid] = []
+        for member in self._rank_receivers(file, known_run):
+            try:
+                await self.repairer.client.offer(member, [file], True, copies.append)
+            except Unreachable as error:
+                log.debug("cannot copy a blob of a run", blob=blob, peer=member, reason=str(error))
+            if copies:
+                return True
+        return False
+
+    async def find_missing(self, blobs: Sequence[Cid]) -> set[Cid]:
+        """Return the blobs that neither this machine nor any member that answers stores."""
+        missing = set(blobs) - await self.files.select_stored(blobs)
+
+        async def ask(member: PeerId) -> None:
+            try:
+                missing.difference_update(await self.repairer.client.compare(member, list(missing)))
+            except Unreachable as error:
+                log.debug("cannot ask for the blobs of a run", peer=member, reason=str(error))
+            if not missing:
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for member in self.repairer.client.list_members():
+                nursery.start_soon(ask, member)
+        return missing
+
+    def _rank_receivers(self, file: File, run: Run) -> list[PeerId]:
+        """The submitter comes first. It is about to read the blob, which then crosses the network only once."""
+        members = [member for member in self.repairer.client.list_members() if can_hold(self.node, member, file)]
+        submitter = run.origin.submitter if run.origin is not None else None
+        first = [member for member in members if member == submitter and self.node.capacity.fitness.is_fit(member)]
+        return first + rank_holders(self.node, set(members) - set(first), file.cid)
+
+    async def _attach(self, blob: Cid, run: Run, account: PeerId | None) -> None:
+        if not await self.files.attach([self._describe(blob, run)], account):
+            raise _build_deleted_error(blob)
+        # A list can run for days without an event, and nothing else would then start a round.
+        self.repairer.schedule_round()
+
+    def _describe(self, blob: Cid, run: Run) -> File:
+        try:
+            size = self.blobs.get_size(blob)
+        except KeyError:
+            raise _build_deleted_error(blob) from None
+        return File(blob, size, self.node.now().wall_ms, is_required=True, series=(get_first_run(run),))
+
+    def _get_run(self, run: RunId) -> Run:
+        known_run = self.node.runs.get(run)
+        if known_run is None:
+            raise TryLater(f"this machine does not know run {run}", "try again when it has caught up with the others")
+        return known_run
+
+
+def _build_deleted_error(blob: Cid) -> TryLater:
+    return TryLater(f"blob {blob} is no longer on this machine", "check the disk, and run: coterie store verify")

@@ -1,0 +1,1 @@
+"""The record of which series of runs need the blobs that no event names."""
