@@ -2,126 +2,259 @@
 
 import hashlib
 import os
-import shutil
+import sqlite3
 import stat
-from contextlib import suppress
-from functools import cached_property
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path, PurePosixPath
-from typing import IO, Final, NamedTuple
-from zipfile import ZipFile, ZipInfo
+from typing import IO, Final
+from zipfile import ZipFile
 
 from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.actions.source.git.committed_files import CommittedFiles
-from coterie.features.exec.invocation import FILES_DIR
+from coterie.features.exec.delivery_log import Claim, Delivered, DeliveryLog, list_delivered
 from coterie.features.exec.options import is_in_git, is_within
-from coterie.features.exec.records import Destination, read_record, write_record
+from coterie.features.exec.records import Destination
+from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
+from coterie_protocols.errors import UserError
 
 JOURNAL_SUFFIXES: Final = ("-wal", "-shm", "-journal", ".wal")
 """SQLite and DuckDB apply such a file to whichever database has the rest of its name."""
+NOTES_KEPT_MAX: Final = 200
+_DIRECTORY: Final = "directory"
+"""Takes the place of a digest."""
 
 
-class _Delivered(NamedTuple):
-    digest: str
-    batch: str
+class Notes(list[str]):
+    """The first texts that were added, and the number of all."""
+
+    total = 0
+
+    def add(self, text: str) -> None:
+        self.total += 1
+        if len(self) < NOTES_KEPT_MAX:
+            self.append(escape_name(text))
 
 
-def read_deliveries(top: Path) -> dict[str, str]:
-    """Return the digest of each file at its last delivery to a command that was given in `top`."""
-    return dict(read_record(f"files {top}") or {})
+def read_deliveries(top: Path) -> Iterator[str]:
+    """Yield the names that were delivered to commands that were given in `top`. Raise UserError."""
+    with _explain_log_errors():
+        yield from list_delivered(top)
+
+
+@contextmanager
+def _explain_log_errors() -> Generator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        hint = (
+            "check that ~/.local/state/coterie/exec and TMPDIR are writable and have space, then use `coterie output`"
+        )
+        raise UserError(f"cannot use the record of delivered files: {error}", hint) from None
 
 
 class LocalFiles:
-    """Nothing is deleted. A file is replaced only if it is unchanged since a delivery or a commit, or by `force`."""
+    """Nothing is deleted. A file is replaced only if it is unchanged since a delivery or a commit, or by `force`.
+
+    A problem with one file is noted, and does not stop the others. The methods raise UserError if the record of
+    deliveries fails. Call `close` also after an error.
+    """
 
     def __init__(self, destination: Destination, force: bool) -> None:
         self._top = Path(destination.directory)
         self._outputs = destination.outputs
         self._force = force
         self._committed = CommittedFiles()
-        self._delivered: dict[str, _Delivered] = {}
-        self.problems: list[str] = []
-        self.changed: list[str] = []
+        self._open_log: DeliveryLog | None = None
+        self._draft = f".coterie-{os.urandom(8).hex()}"
+        """The name under which each file is written, in its own directory, before it is renamed."""
+        self._draft_directory: PurePosixPath | None = None
+        self._with_old_journals: list[str] = []
+        self.problems = Notes()
+        self.changed = Notes()
         """The files that need `force`."""
-        self.replaced: list[str] = []
-        self.unnamed: list[str] = []
+        self.replaced = Notes()
+        self.unnamed = Notes()
         """The files outside the named directories."""
-        self.stale_journals: list[str] = []
+        self.stale_journals = Notes()
         """The new names of the journals whose databases were replaced."""
+        self.without_metadata = Notes()
+        """What was written, but could not be given its time or its mode."""
 
-    @cached_property
-    def _earlier(self) -> dict[str, str]:
-        return read_deliveries(self._top)
+    @property
+    def _log(self) -> DeliveryLog:
+        if self._open_log is None:
+            self._open_log = DeliveryLog(self._top)
+            for draft in map(PurePosixPath, self._open_log.take_abandoned_drafts()):
+                with (
+                    suppress(FileNotFoundError, NotADirectoryError, PermissionError),  # its client has finished
+                    open_directory(self._top, draft.parts[:-1]) as parent,
+                ):
+                    os.unlink(draft.name, dir_fd=parent)
+        return self._open_log
+
+    def extract(self, archive: ZipFile, owner: int) -> None:
+        for entry, info in iter_entries(archive):
+            with archive.open(info) as content:
+                self.write(entry, content, owner)
+
+    def write(self, entry: FileEntry, content: IO[bytes] | None, owner: int) -> None:
+        """Write a file, or create a directory. `content` is read to its end, unless the file is refused.
+
+        `owner` is the number of the item or the batch that has written it, as the user counts them.
+        """
+        path = PurePosixPath(entry.name)
+        if ".." in path.parts or is_in_git(path) or "\0" in entry.name:
+            self.problems.add(f"{path} was not written, because it leads into .git or out of its directory")
+            return
+        if not is_within(str(path), self._outputs):
+            if not entry.is_directory:
+                self.unnamed.add(str(path))
+            return
+        try:
+            with _explain_log_errors():
+                if entry.is_directory:
+                    self._create_directory(entry, self._claim_directory(path, owner))
+                else:
+                    assert content is not None, "a file has content"
+                    self._write_file(entry, content, self._claim_directory(path.parent, owner) / path.name, owner)
+        except NotADirectoryError:
+            self.problems.add(f"{path} was not written, because a link or a file is in its way")
+        except OSError as error:
+            self.problems.add(f"cannot write {path}: {error.strerror or error}")
+
+    def _claim_directory(self, path: PurePosixPath, owner: int) -> PurePosixPath:
+        """Return where the directory goes. That is elsewhere if another owner has a file in its way."""
+        claimed = PurePosixPath()
+        for part in path.parts:
+            claimed, _ = self._claim(claimed / part, Claim(_DIRECTORY, owner))
+        return claimed
+
+    def _claim(self, path: PurePosixPath, own: Claim) -> tuple[PurePosixPath, bool]:
+        """Return the first name that no other content has in this delivery, and whether this content is new there."""
+        while other := self._log.find_claim(str(path)):
+            if other.digest == own.digest:
+                return path, False
+            renamed = path.with_name(f"{path.name}.batch-{own.owner:03}")
+            if self._log.find_claim(str(renamed)) != own:  # a directory is claimed again for each of its files
+                both = f"items or batches {other.owner} and {own.owner}"
+                self.problems.add(f"{both} both wrote {path}; the second is {renamed}")
+            path = renamed
+        self._log.add_claim(str(path), own)
+        return path, True
+
+    def _create_directory(self, entry: FileEntry, path: PurePosixPath) -> None:
+        """Its mode and its time wait for `close`: the mode can forbid writing, and each file changes the time."""
+        name = str(path)
+        with open_directory(self._top, path.parts, creates=True) as directory:
+            if name in self._outputs:  # these are the user's own
+                return
+            mode = os.fstat(directory).st_mode
+            if not mode & stat.S_IWUSR:
+                if not self._force and self._log.find(name).digest != _DIRECTORY:  # the user has protected it
+                    return
+                os.fchmod(directory, stat.S_IMODE(mode) | stat.S_IWUSR)
+        if not entry.mode & stat.S_IWUSR:
+            self._log.record(name, Delivered(_DIRECTORY))
+        self._log.add_directory(FileEntry(name, entry.mode, entry.mtime_ns, 0))
+
+    def _write_file(self, entry: FileEntry, content: IO[bytes], path: PurePosixPath, owner: int) -> None:
+        if path.parent != self._draft_directory:
+            self._log.record_draft(str(path.parent / self._draft))
+            self._draft_directory = path.parent
+        with open_directory(self._top, path.parts[:-1], creates=True) as parent:
+            try:
+                digest = self._write_draft(entry, content, parent)
+                path, is_new = self._claim(path, Claim(digest, owner))
+                if is_new:
+                    self._place_draft(entry, digest, parent, path)
+            finally:
+                with suppress(FileNotFoundError):  # it has been renamed
+                    os.unlink(self._draft, dir_fd=parent)
+
+    def _write_draft(self, entry: FileEntry, content: IO[bytes], parent: int) -> str:
+        """Return the digest."""
+        digest = hashlib.sha256()
+        with open(os.open(self._draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent), "wb") as file:
+            while chunk := content.read(CHUNK_BYTES):
+                digest.update(chunk)
+                file.write(chunk)
+            file.flush()
+            self._set_metadata(file.fileno(), entry)
+        return digest.hexdigest()
+
+    def _place_draft(self, entry: FileEntry, digest: str, parent: int, path: PurePosixPath) -> None:
+        name = str(path)
+        existing = _hash_file(parent, path.name)
+        earlier = self._log.find(name) if existing else Delivered("")
+        is_replacing = existing not in ("", digest)
+        if is_replacing and not self._may_replace(name, existing, earlier):
+            self.changed.add(name)
+            return
+        has_old_journal = earlier.has_old_journal or (is_replacing and bool(self._list_journals(name)))
+        if has_old_journal:
+            self._with_old_journals.append(name)
+        self._log.record(name, Delivered(digest, existing, has_old_journal))
+        if existing == digest and self._update_in_place(entry, parent, path.name):
+            return
+        os.replace(self._draft, path.name, src_dir_fd=parent, dst_dir_fd=parent)
+        if is_replacing:
+            self.replaced.add(name)
+            self._log.record(name, Delivered(digest, "", has_old_journal))
+
+    def _may_replace(self, name: str, digest: str, earlier: Delivered) -> bool:
+        return self._force or digest in (earlier.digest, earlier.previous) or self._committed.contains(self._top / name)
+
+    def _update_in_place(self, entry: FileEntry, parent: int, name: str) -> bool:
+        """A program that has the file open keeps it. Return False if a hard link would share the change."""
+        with open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW, dir_fd=parent), "rb", buffering=0) as file:
+            status = os.fstat(file.fileno())
+            if status.st_nlink > 1 or status.st_uid != os.geteuid():
+                return False
+            self._set_metadata(file.fileno(), entry)
+        return True
+
+    def _set_metadata(self, descriptor: int, entry: FileEntry) -> None:
+        """The owner can always read the result, because the next delivery must compare it."""
+        mode = entry.mode & 0o1777 | stat.S_IRUSR
+        if entry.is_directory:  # a local setgid bit says which group shares the directory
+            mode |= stat.S_IXUSR | os.fstat(descriptor).st_mode & stat.S_ISGID
+        try:
+            os.utime(descriptor, ns=(entry.mtime_ns, entry.mtime_ns))
+            os.fchmod(descriptor, mode)
+        except (OSError, OverflowError):  # FAT has no modes, and a directory can belong to another user
+            self.without_metadata.add(entry.name)
 
     def close(self) -> None:
-        for name in self.replaced:
-            for journal in (name + suffix for suffix in JOURNAL_SUFFIXES):
-                if journal not in self._delivered and os.path.isfile(self._top / journal):
-                    self._set_aside(PurePosixPath(journal))
-        if self._delivered:
-            present = {name: digest for name, digest in self._earlier.items() if os.path.lexists(self._top / name)}
-            write_record(f"files {self._top}", present)
+        if self._open_log is None:
+            return
+        with _explain_log_errors(), closing(self._open_log) as log:
+            for name in self._with_old_journals:
+                for journal in self._list_journals(name):
+                    if log.find_claim(journal) is None:
+                        self._set_aside(PurePosixPath(journal))
+                log.record(name, log.find(name)._replace(has_old_journal=False))
+            for entry in log.list_directories():
+                self._finish_directory(entry)
+            log.forget_missing(self._top)
+        self._open_log = None
+
+    def _list_journals(self, name: str) -> list[str]:
+        return [name + suffix for suffix in JOURNAL_SUFFIXES if os.path.isfile(f"{self._top}/{name}{suffix}")]
 
     def _set_aside(self, journal: PurePosixPath) -> None:
         """The journal of the previous database would silently roll the new one back."""
         stale = journal.with_name(f"{journal.name}.stale-{os.urandom(4).hex()}")
         with open_directory(self._top, journal.parts[:-1]) as parent:
             os.rename(journal.name, stale.name, src_dir_fd=parent, dst_dir_fd=parent)
-        self.stale_journals.append(str(stale))
+        self.stale_journals.add(str(stale))
 
-    def extract(self, archive: ZipFile, batch: str) -> None:
-        for entry in archive.infolist():
-            top, _, text = entry.filename.partition("/")
-            if top != FILES_DIR:
-                continue
-            path = PurePosixPath(text)
-            if ".." in path.parts or is_in_git(path):
-                self.problems.append(f"{path} was not written, because it leads into .git or out of its directory")
-            elif is_within(str(path), self._outputs):
-                self._extract_entry(archive, entry, path, batch)
-            elif not entry.is_dir():
-                self.unnamed.append(str(path))
-
-    def _extract_entry(self, archive: ZipFile, entry: ZipInfo, path: PurePosixPath, batch: str) -> None:
+    def _finish_directory(self, entry: FileEntry) -> None:
         try:
-            with open_directory(self._top, path.parts if entry.is_dir() else path.parts[:-1], creates=True) as parent:
-                if not entry.is_dir():
-                    with archive.open(entry) as content:
-                        mode = 0o777 if entry.external_attr >> 16 & stat.S_IXUSR else 0o666
-                        self._write(content, mode, parent, path, batch)
-        except NotADirectoryError:
-            self.problems.append(f"{path} was not written, because a link or a file is in its way")
-        except OSError as error:
-            self.problems.append(f"cannot write {path}: {error.strerror}")
-
-    def _write(self, content: IO[bytes], mode: int, parent: int, path: PurePosixPath, batch: str) -> None:
-        draft = f".coterie-{os.urandom(8).hex()}"
-        try:
-            with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=parent), "wb") as file:
-                shutil.copyfileobj(content, file)
-            digest = _hash_file(parent, draft)
-            path = self._avoid_other_batches(path, _Delivered(digest, batch))
-            existing = _hash_file(parent, path.name)
-            if existing != digest:
-                if existing and not self._may_replace(str(path), existing):
-                    self.changed.append(str(path))
-                    return
-                os.replace(draft, path.name, src_dir_fd=parent, dst_dir_fd=parent)
-                if existing:
-                    self.replaced.append(str(path))
-            self._earlier[str(path)] = digest
-        finally:
-            with suppress(FileNotFoundError):  # it has been renamed
-                os.unlink(draft, dir_fd=parent)
-
-    def _avoid_other_batches(self, path: PurePosixPath, own: _Delivered) -> PurePosixPath:
-        while (other := self._delivered.setdefault(str(path), own)).digest != own.digest:
-            renamed = path.with_name(f"{path.name}.batch-{own.batch}")
-            self.problems.append(f"batches {other.batch} and {own.batch} both wrote {path}; the second is {renamed}")
-            path = renamed
-        return path
-
-    def _may_replace(self, name: str, digest: str) -> bool:
-        return self._force or self._earlier.get(name) == digest or self._committed.contains(self._top / name)
+            with open_directory(self._top, PurePosixPath(entry.name).parts) as directory:
+                self._set_metadata(directory, entry)
+        except OSError:  # it has been moved since it was created
+            self.without_metadata.add(entry.name)
 
 
 def _hash_file(parent: int, name: str) -> str:

@@ -11,13 +11,14 @@ from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
 from coterie.features.exec.invocation import SINGLE_ARTIFACT, WARNINGS_OUTPUT
 from coterie.features.exec.records import Destination
+from coterie.features.exec.standard_output import StandardOutput
 from coterie.formats.humanize import format_count, format_names, truncate_to_line
 from coterie.formats.map_progress import TEXT_CHARS_MAX
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
-    from coterie.features.exec.delivery import Failure
-    from coterie.features.exec.local_files import LocalFiles
+    from coterie.features.exec.delivery import Delivery, Failure
+    from coterie.features.exec.local_files import LocalFiles, Notes
     from coterie.formats.documents import RunDocument
 
 LISTED_MAX: Final = 200
@@ -39,6 +40,7 @@ def format_output(run: str) -> str:
 
 
 def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scratch: Path) -> int:
+    stdout = StandardOutput()
     artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
     failures: list[Failure] = []
     has_all_files = True
@@ -47,14 +49,17 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         from coterie.features.exec.local_files import LocalFiles
 
         files = LocalFiles(options.destination, options.force)
-        failures = Delivery(client, run["run"], artifacts, files, scratch).deliver()
-        has_all_files = _report_files(files, run)
+        failures = _deliver(Delivery(client, run["run"], artifacts, files, stdout, scratch))
+        has_all_files = report_files(files, run)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
         print_message(f"warning: {warning}")
     if run["status"] == "success" and not failures:
-        return 0 if has_all_files else 1
+        if not has_all_files:
+            return 1
+        stdout.raise_if_closed()
+        return 0
     code = run["jobs"][0]["outputs"].get("exit_code", "")
     if re.fullmatch(r"[1-9][0-9]{0,2}", code):
         return min(int(code), 255)
@@ -64,28 +69,48 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
     return 1
 
 
-def _print_some(lines: Sequence[str]) -> None:
+def _deliver(delivery: "Delivery") -> "list[Failure]":
+    with delivery.open():
+        if SINGLE_ARTIFACT in delivery.artifacts:
+            delivery.unpack(SINGLE_ARTIFACT, 1, delivery.stdout.write)
+            return []
+        from coterie.features.exec.batches.delivery import deliver_batches
+
+        return deliver_batches(delivery)
+
+
+def _print_some(lines: Sequence[str], total: int = 0) -> None:
+    """`total` is the number of all lines, if `lines` has only the first."""
+    total = max(total, len(lines))
     for line in lines[:LISTED_MAX]:
         print_message(truncate_to_line(line, 2 * TEXT_CHARS_MAX))
-    if len(lines) > LISTED_MAX:
-        print_message(f"and {len(lines) - LISTED_MAX:,} more")
+    if total > LISTED_MAX:
+        print_message(f"and {total - LISTED_MAX:,} more")
 
 
-def _report_files(files: "LocalFiles", run: "RunDocument") -> bool:
+def _format_notes(names: "Notes") -> str:
+    if names.total == len(names):
+        return format_names(names)
+    return f"{names[0]} and {names.total - 1:,} more"
+
+
+def report_files(files: "LocalFiles", run: "RunDocument") -> bool:
     """Return whether all were written."""
-    _print_some([f"error: {problem}" for problem in files.problems])
+    _print_some([f"error: {problem}" for problem in files.problems], files.problems.total)
     has_failed = run["status"] != "success"
     output = format_output(run["run"])
     if files.replaced and has_failed:
-        print_message(f"warning: the run did not succeed, but has replaced {format_names(files.replaced)}")
+        print_message(f"warning: the run did not succeed, but has replaced {_format_notes(files.replaced)}")
         print_message("hint: to get an earlier run's files back, find it in `coterie list`, and use `coterie output`")
     if files.stale_journals:
-        print_message(f"the journals of replaced databases were renamed: {format_names(files.stale_journals)}")
+        print_message(f"the journals of replaced databases were renamed: {_format_notes(files.stale_journals)}")
+    if files.without_metadata:
+        print_message(f"warning: cannot set the time or the mode of {_format_notes(files.without_metadata)}")
     if files.changed:
-        print_message(f"error: files that were changed locally were kept: {format_names(files.changed)}")
+        print_message(f"error: files that were changed locally were kept: {_format_notes(files.changed)}")
         print_message(f"hint: to replace them, run: {output} --force")
     if files.unnamed:
-        print_message(f"error: files outside the --output directories were not written: {format_names(files.unnamed)}")
+        print_message(f"error: files outside the --output directories were not written: {_format_notes(files.unnamed)}")
         print_message(f"hint: to get them, name the directory in their paths: {output} --output DIR")
     return not (files.problems or files.changed or files.unnamed)
 

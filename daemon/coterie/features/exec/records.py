@@ -18,20 +18,20 @@ class Destination(NamedTuple):
     outputs: Sequence[str]
 
 
-def _locate(key: str) -> Path:
+def locate_record(key: str) -> Path:
     return get_user_data_dir() / "exec" / f"{hashlib.sha256(os.fsencode(key)).hexdigest()[:32]}.json"
 
 
 def read_record(key: str) -> Any:
     """Return None if it is missing or damaged. The user then needs `--output` or `--force`."""
     try:
-        return json.loads(_locate(key).read_bytes())
+        return json.loads(locate_record(key).read_bytes())
     except (OSError, ValueError):
         return None
 
 
 def write_record(key: str, value: object) -> None:
-    path = _locate(key)
+    path = locate_record(key)
     with translate_disk_errors(path):
         make_private_dir(path.parent)
         write_file_durably(path, json.dumps(value).encode())

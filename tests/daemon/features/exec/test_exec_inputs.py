@@ -65,7 +65,7 @@ def deliver(top, *batches: dict[str, str], force: bool = False) -> LocalFiles:
         with ZipFile(io.BytesIO(), "w") as archive:
             for name, text in batch.items():
                 archive.writestr(f"files/{name}", text)
-            files.extract(archive, str(number))
+            files.extract(archive, number)
     files.close()
     return files
 
@@ -98,4 +98,4 @@ def test_only_a_local_change_needs_force(tmp_path) -> None:
 def test_batches_that_disagree_both_keep_their_files(tmp_path) -> None:
     files = deliver(tmp_path, {"out/a": "x"}, {"out/a": "x"}, {"out/a": "y"})
     assert len(files.problems) == 1
-    assert {path.name: path.read_text() for path in (tmp_path / "out").iterdir()} == {"a": "x", "a.batch-2": "y"}
+    assert {path.name: path.read_text() for path in (tmp_path / "out").iterdir()} == {"a": "x", "a.batch-002": "y"}

@@ -28,7 +28,7 @@ def deliver(name: str) -> LocalFiles:
     files = LocalFiles(Destination(str(Path.cwd()), [str(Path(name).parent)]), force=False)
     with ZipFile(io.BytesIO(), "w") as archive:
         archive.writestr(f"files/{name}", "delivered")
-        files.extract(archive, "")
+        files.extract(archive, 1)
     files.close()
     return files
 
