@@ -5,6 +5,7 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
+from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.secret_url import is_http
 from coterie.settings.github_setting import GitHubConfig, GitHubSetting
 from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
@@ -371,7 +372,7 @@ class CoreSettings(SettingsModel, defer_build=True):
 
     inbox_max: Integer = Field(default=1024, ge=16, le=1_000_000)
     """Maximum number of messages that can wait to be processed before senders are slowed down."""
-    blob_bytes_max: Size = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
+    blob_bytes_max: Size = Field(default=DEFAULT_BLOB_BYTES_MAX, ge=1024**2, le=1024**4)
     """Maximum size in bytes of a single blob (a stored file, such as a source tree). Default: 2 GiB."""
     keep: Annotated[KeepSetting, Live.CLEANUP, RestartFor("days", lambda days: days is None)] = KeepConfig()
     """Retention of logs, artifacts, source trees and caches on this machine (docs/operation/disk.md). Files of

@@ -4,6 +4,7 @@ import os
 import stat
 import tarfile
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -24,19 +25,22 @@ from coterie.actions.source.work_tree import (
     build_file_count_error,
     build_size_error,
 )
+from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie_protocols.errors import UserError
 
 Mode = Literal["w", "a"]
 _NO_MODES: Final[Mapping[str, int]] = {}
 _VENV_MARKER: Final = "pyvenv.cfg"
 """The file at the root of every Python virtual environment."""
+_ENTRY_OVERHEAD_BYTES: Final = 5 * tarfile.BLOCKSIZE
+"""Covers the two headers of a file with a long name, and their padding."""
 
 
 @dataclass(frozen=True, slots=True)
 class PackResult:
     """A summary of a tar file. `skipped` lists symlinks that escape the tree, special files and unreadable files."""
 
-    files: int
+    names: frozenset[str]
     bytes: int
     skipped: tuple[str, ...]
 
@@ -118,9 +122,19 @@ def pack_directory(
 
 def pack_files(root: Path, names: Collection[str], out: Path) -> tuple[frozenset[str], tuple[str, ...]]:
     """Pack the named files under `root`. Return the names that were packed, and the skipped paths."""
-    skipped = _pack(root, iter(names), out, FILES_MAX, BYTES_MAX, "w", _read_index_modes(root)).skipped
-    with tarfile.open(out) as tar:
-        return frozenset(tar.getnames()), skipped
+    result = _pack(root, iter(names), out, FILES_MAX, BYTES_MAX, "w", _read_index_modes(root))
+    return result.names, result.skipped
+
+
+def fits_in_source(root: Path, names: Collection[str]) -> bool:
+    """Return whether the tar file of these files is within the limits of a daemon that has the default settings."""
+    if len(names) > FILES_MAX:
+        return False
+    size_bytes = tarfile.RECORDSIZE
+    for name in names:
+        with suppress(FileNotFoundError, PermissionError):  # packing skips these
+            size_bytes += os.lstat(f"{root}/{name}").st_size + len(os.fsencode(name)) + _ENTRY_OVERHEAD_BYTES
+    return size_bytes <= DEFAULT_BLOB_BYTES_MAX
 
 
 def _pack(
@@ -161,7 +175,7 @@ def _pack(
                 skipped.append(f"{name}: {error.strerror}")
             except FileNotFoundError:
                 total -= sizes.pop(name)
-    return PackResult(len(sizes), total, tuple(skipped))
+    return PackResult(frozenset(sizes), total, tuple(skipped))
 
 
 def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
@@ -188,6 +202,18 @@ def list_source_files(root: Path) -> Iterator[str]:
         names = _list_all_files(root, is_source=True)
     data_dirs = DataDirectories(root)
     yield from (name for name in names if not data_dirs.contains(name))
+
+
+def list_tracked_files(root: Path, names: Collection[str]) -> set[str]:
+    """Return those of `names` that are tracked by the innermost repository that contains them."""
+    directories = {Path(name) for name in set(map(os.path.dirname, names))}
+    tracked: set[str] = set()
+    for directory in directories.union(*(directory.parents for directory in directories)):
+        if _is_clone(str(root / directory)):
+            prefix = "".join(f"{part}/" for part in directory.parts)
+            listing = run_git_if_repository(root / directory, "ls-files", "-z") or ""
+            tracked.update(prefix + name for name in listing.split("\0"))
+    return tracked.intersection(names)
 
 
 def _list_all_files(root: Path, is_source: bool = False) -> Iterator[str]:

@@ -11,7 +11,7 @@ from zipfile import ZipFile
 from coterie.actions.source.data_directories import DataDirectories
 from coterie.actions.source.git.git_command import find_source_root, run_git_if_repository
 from coterie.actions.source.home_directories import contains_home
-from coterie.actions.source.tree import list_source_files, pack_source
+from coterie.actions.source.tree import fits_in_source, list_source_files, list_tracked_files, pack_source
 from coterie.cli.render.output import print_message
 from coterie.features.exec.local_files import read_deliveries
 from coterie.features.exec.options import is_in_git, is_within
@@ -78,7 +78,12 @@ class LocalTree:
         path = os.path.relpath(self.root / name)
         return f"./{path}" if path.startswith("-") else path
 
-    def pack_source(self, tar: Path, added: Collection[str], removed: Collection[str]) -> None:
+    def pack_source(self, tar: Path, added: Collection[str], removed: Collection[str]) -> set[str]:
+        """Write the source tree, with the `added` files and without the `removed` ones, which travel separately.
+
+        Items can depend on each other's files, as modules do. The `removed` files that Git tracks therefore stay, if
+        the tree has room for all of them. Return the names of those that stay.
+        """
         sources = set(list_source_files(self.root))
         names = {name for name in sources if not is_within(name, self._omitted)}
         self._warn_about_hidden_files(sources - names)
@@ -86,8 +91,29 @@ class LocalTree:
         directories = set(map(os.path.dirname, (*added, *removed)))
         parents = directories.union(str(parent) for name in directories for parent in Path(name).parents)
         selected = names.difference(removed, parents).union(added)
-        for skipped in pack_source(self.root, tar, selected=selected, requested=self._requested).skipped:
+        tracked = list_tracked_files(self.root, names.intersection(removed))
+        tracked = self._drop_broken_links(tracked, selected | tracked)
+        if tracked and not fits_in_source(self.root, selected | tracked):
+            print_message(
+                f"warning: the source tree is too large with the {format_count(len(tracked), 'tracked file')} of "
+                "--each-file, so an item may not see the files of other items; name those that it needs with --include"
+            )
+            tracked = set()
+        result = pack_source(self.root, tar, selected=selected | tracked, requested=self._requested)
+        for skipped in result.skipped:
             print_message(f"excluded from the source tree: {skipped}")
+        return self._drop_broken_links(tracked & result.names, result.names)
+
+    def _drop_broken_links(self, names: Iterable[str], packed: Collection[str]) -> set[str]:
+        """A link can stand for its content only if it leads straight to a file that is `packed`."""
+
+        def has_content(name: str) -> bool:
+            if not os.path.islink(self.root / name):
+                return True
+            target = os.path.normpath(os.path.join(os.path.dirname(name), os.readlink(self.root / name)))
+            return target in packed and not os.path.islink(self.root / target)
+
+        return set(filter(has_content, names))
 
     def _warn_about_hidden_files(self, omitted: Collection[str]) -> None:
         """The results of earlier runs count only once Git tracks them. The files of a state travel separately."""

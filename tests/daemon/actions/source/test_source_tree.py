@@ -43,7 +43,7 @@ def test_tree_survives_a_round_trip(tmp_path: Path) -> None:
     make_tree(root)
     (root / "src" / ("long" * 60)).write_text("long name")
     packed = pack_source(root, tmp_path / "out.tar")
-    assert (packed.files, packed.skipped) == (6, ())
+    assert (len(packed.names), packed.skipped) == (6, ())
     assert unpack_source(tmp_path / "out.tar", dest) == 6
     assert list_files(dest) == list_files(root)
     assert (dest / "run.sh").stat().st_mode & 0o777 == 0o755
@@ -158,7 +158,7 @@ def test_escaping_symlinks_and_special_files_are_skipped(tmp_path: Path) -> None
     (root / "fine").write_text("x")
     packed = pack_source(root, tmp_path / "out.tar")
     assert packed.skipped == ("absolute", "d/round", "pipe", "up")
-    assert packed.files == 1
+    assert len(packed.names) == 1
 
 
 @pytest.mark.parametrize("step", ["_build_tar_info", "_add"])
@@ -174,7 +174,7 @@ def test_file_deleted_during_packing_is_omitted(tmp_path: Path, step: str, monke
     monkeypatch.setattr(tree, step, removed_first)
     packed = pack_source(root, tmp_path / "tree.tar")
     unpack_source(tmp_path / "tree.tar", dest)
-    assert (packed.files, packed.skipped) == (4, ())
+    assert (len(packed.names), packed.skipped) == (4, ())
     assert list_files(dest) == ["dangling", "run.sh", "src/deep/ümläut \n name", "src/link"]
 
 

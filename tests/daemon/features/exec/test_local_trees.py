@@ -1,6 +1,7 @@
 """Private files stay on this machine, and local edits survive a delivery."""
 
 import io
+import os
 import tarfile
 from pathlib import Path
 from zipfile import ZipFile
@@ -12,6 +13,7 @@ from coterie.client.request import upload_tree
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.records import Destination
 from coterie.features.exec.tree import LocalTree
+from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
 
@@ -107,3 +109,39 @@ def test_an_output_that_hides_sources_is_reported(clone, tmp_path, capsys) -> No
     deliver("new/result")
     pack(tmp_path, LocalTree(["out", "new"], "out"))
     assert capsys.readouterr().err == ""
+
+
+def pack_without(tmp_path: Path, *patterns: str) -> tuple[set[str], set[str]]:
+    """Return the files of `--each-file` that are said to stay, and all names in the source tree."""
+    tree = LocalTree([])
+    kept = tree.pack_source(tmp_path / "source.tar", (), tree.match_files("--each-file", patterns))
+    with tarfile.open(tmp_path / "source.tar") as tar:
+        return kept, set(tar.getnames())
+
+
+@pytest.mark.parametrize(("directory", "prefix"), [(".", ""), ("..", "clone/")])
+def test_the_tracked_files_of_items_stay_in_the_tree(clone, tmp_path, monkeypatch, directory: str, prefix: str) -> None:
+    clone.commit({"out/.env": "public"})
+    clone.write(dict.fromkeys(("out/a", "out/untracked", "out/ignored", "out/.env"), "edited"))
+    monkeypatch.chdir(directory)
+    kept, packed = pack_without(tmp_path, f"{prefix}out")
+    assert kept == {f"{prefix}out/a"}
+    assert packed == {f"{prefix}.gitignore", f"{prefix}out/a"}
+
+
+def test_a_tracked_link_stands_for_an_item_only_if_its_target_is_in_the_tree(clone, tmp_path) -> None:
+    clone.write({"out/ignored": "text"})
+    Path("out/to-a").symlink_to("a")
+    Path("out/to-ignored").symlink_to("ignored")
+    clone.git("add", "out")
+    kept, packed = pack_without(tmp_path, "out/to-*")
+    assert kept == {"out/to-a"}
+    assert packed == {".gitignore", "out/a", "out/to-a"}
+
+
+def test_tracked_files_that_do_not_fit_are_reported(clone, tmp_path, capsys) -> None:
+    os.truncate("out/a", DEFAULT_BLOB_BYTES_MAX)
+    kept, packed = pack_without(tmp_path, "out/*")
+    assert kept == set()
+    assert packed == {".gitignore"}
+    assert "too large with the 1 tracked file of --each-file" in capsys.readouterr().err
