@@ -13,7 +13,15 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.formats.ref_names import shorten_ref
-from coterie_protocols.names import CONTAINERS_LABEL, ENGINE_ACTION, IMAGE_PREFIX, OFFLINE_LABEL, STATE_ACTION, PeerId
+from coterie_protocols.names import (
+    CONTAINERS_LABEL,
+    ENGINE_ACTION,
+    IMAGE_PREFIX,
+    OFFLINE_LABEL,
+    PILOT_ACTION,
+    STATE_ACTION,
+    PeerId,
+)
 
 if TYPE_CHECKING:
     from coterie_protocols.encoding import Value
@@ -192,7 +200,7 @@ def find_action_violation(policy: Policy, action: str) -> str:
 
     This function also checks actions that are discovered at run time.
     """
-    if action.partition("@")[0] in (STATE_ACTION, ENGINE_ACTION):
+    if action.partition("@")[0] in (STATE_ACTION, ENGINE_ACTION, PILOT_ACTION):
         return ""  # they are part of the daemon, and run no other code
     if _is_denied(policy.actions, action):
         return f"the action {action} is not allowed by `actions`"

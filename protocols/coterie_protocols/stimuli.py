@@ -312,6 +312,18 @@ class JobBegun:
 
 
 @dataclass(frozen=True, slots=True)
+class LoanUsed:
+    """The shell promises to use at most `used` lent slots, or those offered under `serial` if they are more.
+
+    `borrowers` has the claims of the pilots that have finished their set-up and want slots.
+    """
+
+    serial: int
+    used: int
+    borrowers: frozenset[Cid]
+
+
+@dataclass(frozen=True, slots=True)
 class ConditionEvaluated:
     """The response to `EvaluateCondition`. `skip` is the task's result if its `if` is false."""
 
@@ -406,6 +418,7 @@ Stimulus = (
     | TransferEstimated
     | TaskEnded
     | JobBegun
+    | LoanUsed
     | ConditionEvaluated
     | WorkerWaiting
     | WorkerLeft

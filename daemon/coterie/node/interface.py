@@ -16,6 +16,7 @@ from coterie_protocols.stimuli import (
     ApprovalDecided,
     Instant,
     JobSaved,
+    LoanUsed,
     NoteWritten,
     RegistrationChanged,
     RunCancelled,
@@ -106,6 +107,10 @@ class Node:
     async def record_save(self, op: Saved) -> None:
         """Record what a job on this machine has saved, and return once that is durable. Raise UserError on failure."""
         await self._request(partial(JobSaved, op=op))
+
+    async def report_loan(self, serial: int, used: int, borrowers: frozenset[Cid]) -> None:
+        """Report how many lent slots the items use, and which pilots have finished their set-up (see `LoanUsed`)."""
+        await self._deliver(LoanUsed(serial, used, borrowers))
 
     async def skip_trigger(self, key: TriggerKey) -> None:
         """Report that the filters of a registered workflow exclude the event that was about to start it."""

@@ -100,6 +100,7 @@ from coterie_protocols.stimuli import (
     Instant,
     JobBegun,
     JobSaved,
+    LoanUsed,
     MachineMeasured,
     NoteWritten,
     OfferChanged,
@@ -416,6 +417,8 @@ class Replica:
                 if held := self.scheduler.held.get(stimulus.claim):
                     held.has_begun = True
                     self.announcer.request_announcement()
+            case LoanUsed():
+                self.scheduler.sharing.record_use(stimulus, reaction.effects)
             case MachineMeasured():
                 self._drain.update_machine(stimulus.machine, reaction)
             case TriggerFilteredOut():
@@ -428,7 +431,7 @@ class Replica:
             case ShutdownStarted():
                 ops, effects = self.scheduler.stop("the peer is shutting down", finish=stimulus.finish)
                 reaction.ops += ops
-                reaction.effects += effects
+                reaction.effects += [*effects, ViewChanged(None)]
             case RetentionUpdated() if self.clock.partial_snapshot is not None:
                 pass  # not meaningful until the full clock has arrived
             case RetentionUpdated():

@@ -30,6 +30,9 @@ from coterie_protocols.scheduling.claims.workers import WorkerTaskQueues
 from coterie_protocols.scheduling.concurrency.group_watcher import GroupWatcher
 from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON, ConfirmationGate
 from coterie_protocols.scheduling.finality.quorum import Quorum
+from coterie_protocols.scheduling.lists.jobs import is_dispatcher, list_pilots_of
+from coterie_protocols.scheduling.lists.slot_sharing import SlotSharing
+from coterie_protocols.scheduling.lists.slotless_claimer import SlotlessClaimer
 from coterie_protocols.scheduling.named_state.writer_queues import WriterQueues
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits, SchedulerSettings
@@ -61,6 +64,8 @@ class Scheduler:
     member_limits: MemberLimits = field(init=False)
     open_tasks: OpenTasks = field(init=False)
     claimer: Claimer = field(init=False)
+    slotless: SlotlessClaimer = field(init=False)
+    sharing: SlotSharing = field(init=False)
     killed_during: set[Cid] = field(default_factory=set[Cid])
     """The claims whose tasks were running when the previous daemon was killed, and that have not been reported yet."""
     _waiting_writers: dict[TaskKey, str] = field(default_factory=dict[TaskKey, str])
@@ -83,6 +88,7 @@ class Scheduler:
         self.claimer = Claimer(
             self.candidates, self.held, self.leases, results, self.member_limits, self.open_tasks, workers
         )
+        self.slotless, self.sharing = SlotlessClaimer(self.claimer), SlotSharing(self.claimer)
 
     # -- state changes --------------------------------------------------------------------------------------------
 
@@ -148,7 +154,16 @@ class Scheduler:
             if task is not None and run.get_dependents(task):
                 # A protected task also waits for its indirect dependencies.
                 affected |= {(id, item): (run, item) for item in run.protected_tasks if run.get_needs(item)}
+            if task in run.specs and is_dispatcher(run.specs[task]):
+                affected |= {(id, pilot): (run, pilot) for pilot in self._list_affected_pilots(run, task)}
         return affected
+
+    def _list_affected_pilots(self, run: Run, dispatcher: str) -> list[str]:
+        """Return the pilots of a dispatcher that may have ended or reopened. Its frequent saves affect none."""
+        pilots, view = list_pilots_of(run, dispatcher), run.get_view(dispatcher, self.state.authority)
+        if view.status is not None:
+            return pilots
+        return [pilot for pilot in pilots if self.claimer.list_jobs.is_leftover((run.id, pilot))]
 
     def _drop_run(self, id: RunId, effects: list[Effect]) -> None:
         """Stop tracking a run whose submission is unknown, unauthorized or pruned."""
@@ -167,7 +182,7 @@ class Scheduler:
         return frozenset(run for run, _ in self._iterate_tracked_tasks())
 
     def _iterate_tracked_tasks(self) -> Iterator[TaskKey]:
-        yield from (open_task.key for open_task in (*self.open_tasks, *self.claimer.workers))
+        yield from (open_task.key for open_task in (*self.open_tasks, *self.claimer.workers, *self.claimer.list_jobs))
         yield from self.leases
         yield from self.claimer.local_attempts
         yield from self.conditions.evaluations
@@ -205,6 +220,8 @@ class Scheduler:
         elif claim is not None:
             self._handle_claimed(key, run, claim, now, ops)
             held = self.held.get(claim.cid)
+            if held is not None:
+                self.held.dismiss_pilot(claim.cid, now, effects)
             if held is not None and held.is_protected != (task in run.protected_tasks):
                 wait_reason = "a different expansion of the job won, which changed whether it is protected"
             self._release_if_blocked(claim.cid, wait_reason, effects)
@@ -313,7 +330,10 @@ class Scheduler:
         self._expire_remote_leases(now)
         effects += self.acknowledger.answer(self.state.get_log_length(self.me), now)
         effects += self.claimer.take_blob_watches()
-        return [*ops, *self.held.release_unstarted(), *self.claimer.claim_due(now)], effects
+        ops += self.held.release_unstarted()
+        ops += self.slotless.claim_due(now)
+        ops += self.sharing.claim_due(now, effects)
+        return ops, effects
 
     def get_name(self, peer: PeerId) -> str:
         """Return a member's latest known name, from its announcement, its name note or its entry."""
@@ -343,7 +363,7 @@ class Scheduler:
         """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
         expiries = [lease.expires_at for lease in self.leases.get_active()]
         timers = self.claimer.get_next_due(), self.confirmations.deadline(), self.conditions.deadline()
-        return min(*self.held.get_deadlines(), *expiries, *timers)
+        return min(*self.held.get_deadlines(), *expiries, *timers, self.slotless.next_due, self.sharing.next_due)
 
     # -- heartbeats and task completion ---------------------------------------------------------------------------
 
@@ -366,7 +386,7 @@ class Scheduler:
         if stimulus.ineligible:
             self.claimer.mark_ineligible(stimulus.run, stimulus.reason)
         if stimulus.declined:
-            self.claimer.declined[stimulus.run, stimulus.task] = stimulus.reason
+            self.claimer.decline((stimulus.run, stimulus.task), stimulus.reason)
         return self.held.on_task_ended(stimulus)
 
     def drop_unstarted(self, reason: str) -> list[Op]:

@@ -36,6 +36,12 @@ class MemberLimits:
             return True
         return member not in self.over_disk_quota and (self.running_max is None or running < self.running_max)
 
+    def count_remaining(self, member: PeerId, running: int) -> int | None:
+        """Return how many more slots a member that has `running` running tasks here may use, or None for any number."""
+        if member == self.me or self.running_max is None:
+            return None
+        return max(0, self.running_max - running)
+
 
 @dataclass(frozen=True, slots=True)
 class SchedulerSettings:

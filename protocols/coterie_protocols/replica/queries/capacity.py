@@ -12,6 +12,7 @@ from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
 from coterie_protocols.scheduling.claims.open_tasks import TaskKey
 from coterie_protocols.scheduling.claims.workers import Tags
 from coterie_protocols.scheduling.fitness import Fitness
+from coterie_protocols.scheduling.lists.jobs import JobKind
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
@@ -138,13 +139,21 @@ class CapacityQueries:
         return self._scheduler.claimer.get_current_priority(task, now)
 
     def get_demand(self, peers: Collection[PeerId]) -> list[TaskKey]:
-        """Return the tasks that these members run, and the open tasks whose labels one of them offers."""
+        """Return the tasks that these members run, and the open tasks whose labels one of them offers.
+
+        Dispatchers and open pilots are no demand for slots.
+        """
         scheduler = self._scheduler
         offers = scheduler.candidates.offers
         waiting = [task.key for task in scheduler.open_tasks if any(offers(peer, task.labels) for peer in peers)]
         remote = [key for key, lease in scheduler.leases.items() if lease.claim.author in peers and not lease.expired]
         local = [held.key for held in scheduler.held.values()] if scheduler.me in peers else []
-        return [*waiting, *remote, *local]
+        running = [
+            key
+            for key in (*remote, *local)
+            if scheduler.candidates.get_kind(scheduler.me, key) is not JobKind.DISPATCHER
+        ]
+        return [*waiting, *running]
 
     def is_blocked_by_isolation(self, *, at_most_once: bool) -> bool:
         """Return whether this peer must reach another member before it starts a task."""

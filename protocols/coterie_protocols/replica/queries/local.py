@@ -11,6 +11,8 @@ from coterie_protocols.scheduling.authority.permissions import may_change
 from coterie_protocols.scheduling.claims.open_tasks import TaskKey
 from coterie_protocols.scheduling.claims.workers import Tags
 from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON
+from coterie_protocols.scheduling.lists.jobs import JobKind
+from coterie_protocols.scheduling.lists.loan import Loan
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import Instant
@@ -44,13 +46,38 @@ class LocalQueries:
 
     @property
     def free_slots(self) -> int:
-        """The number of additional jobs that this peer would accept now."""
-        return min(self.slots, self._scheduler.claimer.count_local_free_slots())
+        """The number of additional jobs that this peer would accept now, if necessary by recalling lent slots."""
+        return max(0, min(self.slots, self._scheduler.candidates.get_slots(self._me) - len(self.jobs)))
 
     @property
     def jobs(self) -> list[TaskKey]:
-        """The tasks that occupy a slot. Tasks for workers do not."""
-        return [held.key for held in self._scheduler.held.values() if held.worker is None]
+        """The tasks that occupy a slot. Tasks for workers and dispatchers do not, and borrowers share the lent ones."""
+        claims = self._scheduler.held.values()
+        borrowers = [held.key for held in claims if held.is_set_up]
+        return [*(held.key for held in claims if held.occupies_slot), *borrowers[: self.loan.lent]]
+
+    @property
+    def loan(self) -> Loan:
+        """The slots that this machine lends to all of its borrowers together."""
+        return self._scheduler.claimer.loan
+
+    def is_borrower(self, claim: Cid) -> bool:
+        """Return whether a held claim is for a pilot that uses the loan instead of a slot and a reservation."""
+        held = self._scheduler.held.get(claim)
+        return held is not None and held.kind is JobKind.BORROWER
+
+    def must_yield(self, claim: Cid) -> bool:
+        """Return whether a pilot with a reservation should release its claim instead of starting another item."""
+        return claim in self._scheduler.sharing.yielding
+
+    def count_member_slots(self, member: PeerId) -> int | None:
+        """Return how many lent slots `member_running` leaves for a member's items, or None if there is no limit."""
+        return self._scheduler.member_limits.count_remaining(member, self._scheduler.claimer.count_running()[member])
+
+    @property
+    def is_winding_down(self) -> bool:
+        """Whether this peer is draining or stopping, so that dispatchers and pilots should move to other members."""
+        return self._scheduler.candidates.draining or self._scheduler.stopping
 
     @property
     def is_drain_requested(self) -> bool:

@@ -24,6 +24,7 @@ from coterie_protocols.scheduling.authority.approval import (
 from coterie_protocols.scheduling.authority.vouching import get_vouched_person
 from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.finality.proposals import iterate_newer_grants
+from coterie_protocols.scheduling.lists.jobs import is_spare
 from coterie_protocols.scheduling.named_state.access import Access, derive_access
 from coterie_protocols.scheduling.runs import reruns
 from coterie_protocols.scheduling.runs.run import Run, RunStatus, Upload
@@ -215,6 +216,10 @@ class RunQueries:
     def get_task(self, run: Run, task: str) -> TaskView:
         """Return a task, taking its needs and any cancellation into account."""
         return run.get_view(task, self._state.authority)
+
+    def is_spare(self, run: Run, task: str) -> bool:
+        """Return whether a task is an open pilot for which nothing waits. It is not a waiting job."""
+        return is_spare(run, task, self._state.authority)
 
     def get_task_state(self, run: Run, task: str) -> TaskAttemptState:
         """Return the phase, claim and result of a task, regardless of other tasks."""

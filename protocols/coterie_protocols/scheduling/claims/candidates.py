@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import COMMAND_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, IMPLICIT_LABELS, STATE_LABEL
+from coterie_protocols.names import COMMAND_LABELS, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, IMPLICIT_LABELS, STATE_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.resources import (
@@ -25,7 +25,7 @@ from coterie_protocols.runner_labels import (
 )
 from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.claims.assignment import compute_claim_order, rank
-from coterie_protocols.scheduling.claims.open_tasks import OpenTask
+from coterie_protocols.scheduling.claims.open_tasks import OpenTask, TaskKey
 from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
 from coterie_protocols.scheduling.claims.transfer_delays import compute_transfer_delay, is_short_transfer
 from coterie_protocols.scheduling.claims.workers import (
@@ -36,6 +36,7 @@ from coterie_protocols.scheduling.claims.workers import (
     is_singleton_task,
 )
 from coterie_protocols.scheduling.claims.x64_labels import X64Labels
+from coterie_protocols.scheduling.lists.jobs import JobKind, is_dispatcher, is_pilot
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
@@ -206,17 +207,27 @@ class Candidates:
         """Return the resources that a job with these labels reserves on a peer."""
         return parse_request(labels, self.get_labels(peer))
 
+    def get_kind(self, peer: PeerId, key: TaskKey) -> JobKind:
+        """Return how a task uses the slots of a peer."""
+        run = self.state.run(key[0])
+        spec = None if run is None else run.specs.get(key[1])
+        if spec is not None and is_dispatcher(spec):
+            return JobKind.DISPATCHER
+        if spec is None or not is_pilot(spec):
+            return JobKind.ORDINARY
+        return JobKind.RESERVING_PILOT if self.get_request(peer, spec.labels) else JobKind.BORROWER
+
     def get_available(self, peer: PeerId, reserved: Mapping[PeerId, Resources]) -> Resources:
         """Return the resources of a peer that its running jobs have not reserved."""
         machine = self.get_machine(peer)
         return machine.total - reserved.get(peer, NO_RESOURCES) if machine else NO_RESOURCES
 
-    def is_eligible(self, peer: PeerId, open_task: OpenTask) -> bool:
-        """Return whether a member is online and would accept the task, if it had a free slot."""
+    def is_eligible(self, peer: PeerId, open_task: OpenTask, limits: Iterable[str] = (DISK, RUNNING)) -> bool:
+        """Return whether a member is online and would accept the task within `limits`, if it had a free slot."""
         if (peer != self.me and not self.presence.is_alive(peer)) or not self._offers(peer, open_task):
             return False
         return not self.get_policy_rejection(peer, open_task.facts) and not self.get_reached_limits(
-            peer, open_task.member, DISK, RUNNING
+            peer, open_task.member, *limits
         )
 
     def _offers(self, peer: PeerId, open_task: OpenTask) -> bool:
@@ -305,7 +316,7 @@ class Candidates:
             version_min = PACKED_TREES_VERSION if EXPANSION_LABEL in labels else FINALITY_VERSION
             version_min = IMAGES_VERSION if IMAGE_PLANNING_LABEL in labels else version_min
             version_min = STATE_VERSION if STATE_LABEL in labels else version_min
-            version_min = COMMAND_VERSION if COMMAND_LABEL in labels else version_min
+            version_min = COMMAND_VERSION if COMMAND_LABELS & labels else version_min
             if announcement is not None and announcement.version < version_min:
                 return False
         own = self.get_labels(peer)

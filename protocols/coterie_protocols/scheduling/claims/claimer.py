@@ -34,6 +34,9 @@ from coterie_protocols.scheduling.claims.workers import (
     select_announced_tags,
 )
 from coterie_protocols.scheduling.fitness import Fitness
+from coterie_protocols.scheduling.lists.jobs import JobKind, is_dispatcher, is_pilot, list_pilots
+from coterie_protocols.scheduling.lists.loan import Loan
+from coterie_protocols.scheduling.lists.open_jobs import OpenListJobs
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_files import find_large_inputs
 from coterie_protocols.scheduling.settings import MemberLimits
@@ -61,6 +64,11 @@ class Claimer:
     open_tasks: OpenTasks
     workers: WorkerTaskQueues
     stopping: bool = False
+    list_jobs: OpenListJobs = field(default_factory=OpenListJobs)
+    loan: Loan = field(default_factory=Loan)
+    """The slots that borrowers have. `SlotSharing` sets it."""
+    jobs_max: int | None = None
+    """How many jobs may be claimed without taking the slot of a list that has waited too long (see `SlotSharing`)."""
     ineligible: dict[RunId, str] = field(default_factory=dict[RunId, str])
     """The runs that this peer cannot execute, each with the reason."""
     declined: dict[TaskKey, str] = field(default_factory=dict[TaskKey, str])
@@ -73,8 +81,10 @@ class Claimer:
         """Open the next attempt of a task, with a backoff if earlier attempts failed."""
         task_state = view.state
         supersedes = task_state.claim.cid if task_state.claim else None
-        existing = self.open_tasks.get(key)
+        existing = self.open_tasks.get(key) or self.list_jobs.get(key)
         has_result = self.results.get(key) is not None
+        if is_pilot(view.spec) and self.list_jobs.is_leftover(key) != has_result:
+            existing = None  # its dispatcher has ended or reopened, and the members stagger from now on
         delay = (
             0.0 if has_result else self.candidates.settings.compute_retry_delay(task_state.attempt, task_state.failures)
         )
@@ -116,6 +126,12 @@ class Claimer:
             open_task.counts_toward_limit = False  # queued for a worker, so exempt from this machine's queue limit
             self.workers.add(open_task)
             return
+        spec = run.specs[key[1]]
+        if is_pilot(spec) or (is_dispatcher(spec) and not is_finished):
+            self.close(key)
+            self.list_jobs.add(open_task, spec, has_result=is_finished)
+            return
+        self.list_jobs.remove(key)
         is_eligible = self.get_ineligibility_reason(key) is None
         open_task.counts_toward_limit = is_eligible and self.candidates.can_execute(open_task)
         if not is_finished and not run.specs[key[1]].deferred:  # a placeholder runs no steps
@@ -153,6 +169,7 @@ class Claimer:
         """Remove a task that may no longer be claimed."""
         self.open_tasks.remove(key)
         self.workers.remove(key)
+        self.list_jobs.remove(key)
 
     def drop_task(self, key: TaskKey, run: Run) -> None:
         """Drop the local state of a finished task. If the run is over, drop the local state of the run too."""
@@ -167,6 +184,25 @@ class Claimer:
         for open_task in [open_task for open_task in self.open_tasks if open_task.key[0] == run]:
             # The task returns to the waiting state, now indefinitely.
             self.open_tasks.add(replace(open_task, counts_toward_limit=False))
+
+    def decline(self, key: TaskKey, reason: str) -> None:
+        """Leave a task to other peers. The other pilots of its list would be declined for the same reason."""
+        self.declined[key] = reason
+        state = self.candidates.state
+        run = state.run(key[0])
+        if run is None or key[1] not in run.specs:
+            return
+        for pilot in list_pilots(run, run.specs[key[1]].job):
+            if run.get_view(pilot, state.authority).status is None:
+                self.declined[run.id, pilot] = reason
+
+    def would_accept(self, open_task: OpenTask) -> bool:
+        """Return whether this peer would claim a task if it had room for it."""
+        return (
+            self.candidates.can_execute(open_task)
+            and not self._is_blocked(open_task, self.candidates.is_isolated())
+            and self.member_limits.may_run(open_task.member, 0)
+        )
 
     def get_ineligibility_reason(self, key: TaskKey) -> str | None:
         """Return why this peer leaves a task to other members, or None if it does not."""
@@ -186,7 +222,7 @@ class Claimer:
         return [*self._claim_jobs(now), *self._claim_for_workers(now)]
 
     def _claim_jobs(self, now: float) -> list[Claim]:
-        if not len(self.open_tasks) or not (free := self.count_local_free_slots()) or not self._may_claim_jobs():
+        if not len(self.open_tasks) or not (free := self._count_claimable_jobs()) or not self.may_claim_jobs():
             return []
         claims: list[Claim] = []
         self.open_tasks.admit(now)
@@ -205,7 +241,7 @@ class Claimer:
                 delays[open_task.key] = None
                 continue
             placement = record_placement(self.candidates, open_task, self.count_free_slots(), self.sum_reserved())
-            claims.append(self._claim(open_task, placement))
+            claims.append(self.claim(open_task, placement))
             running[open_task.member] += 1
             turns.running[open_task.repository] += 1
             turns.record_claim(open_task.repository)
@@ -213,6 +249,33 @@ class Claimer:
                 budget = self._build_budget(claims, running)
                 delays = self._compute_delays(self.open_tasks, budget=budget, new_claims=claims)
         return claims
+
+    def _count_claimable_jobs(self) -> int:
+        free = self.count_local_free_slots()
+        return free if self.jobs_max is None else min(free, self.jobs_max)
+
+    def preview_jobs(self, now: float, available: Resources, running: Counter[PeerId]) -> tuple[list[OpenTask], float]:
+        """Return the jobs that would be due with these resources and running tasks, and when the next one would be."""
+        if not len(self.open_tasks) or not self.may_claim_jobs():
+            return [], float("inf")
+        self.open_tasks.admit(now)
+        budget = self._build_budget(running=running, available=available)
+        due, next_due = self.open_tasks.preview(now, self._compute_delays(self.open_tasks, budget=budget))
+        is_isolated = self.candidates.is_isolated()
+        claimable = [
+            task
+            for task in due
+            if budget.admits(task)
+            and self.member_limits.may_run(task.member, running[task.member])
+            and not self._is_blocked(task, is_isolated)
+        ]
+        return claimable, next_due
+
+    def get_available(self, returned: Resources = NO_RESOURCES) -> Resources:
+        """Return the unreserved resources of this machine, if some reservations were `returned`."""
+        me = self.candidates.me
+        reserved = sum((self.get_request(me, held.key) for held in self.held.values()), NO_RESOURCES)
+        return self.candidates.get_available(me, {me: reserved - returned})
 
     def _count_repository_jobs(self) -> Counter[str]:
         """Count each repository's jobs on all members. Only those that could have run here compete for our slots."""
@@ -225,20 +288,32 @@ class Claimer:
         return counts
 
     def _list_claims(self, new_claims: Sequence[Claim] = ()) -> list[tuple[PeerId, TaskKey]]:
-        """Return the holder and the task of each active claim, and of this peer's `new_claims`."""
+        """Return the holder and the task of each active claim, and of this peer's `new_claims`.
+
+        Dispatchers are left out, because they take nothing from other jobs.
+        """
         own = (*(held.key for held in self.held.values()), *((claim.run, claim.task) for claim in new_claims))
         others = ((lease.claim.author, key) for key, lease in self.leases.items() if not lease.expired)
-        return [*((self.candidates.me, key) for key in own), *others]
+        claims = [*((self.candidates.me, key) for key in own), *others]
+        return [(peer, key) for peer, key in claims if self.candidates.get_kind(peer, key) is not JobKind.DISPATCHER]
 
-    def _build_budget(self, new_claims: Sequence[Claim] = (), running: Counter[PeerId] | None = None) -> ResourceBudget:
+    def _build_budget(
+        self,
+        new_claims: Sequence[Claim] = (),
+        running: Counter[PeerId] | None = None,
+        available: Resources | None = None,
+    ) -> ResourceBudget:
         """Build the budget for the next claim. `new_claims` are not held yet, but are included in `running`."""
         candidates, me = self.candidates, self.candidates.me
         if not self.open_tasks.with_requests:
             return ResourceBudget(NO_RESOURCES, (), candidates.settings.labels)
-        available = candidates.get_available(me, self.sum_reserved())
+        if available is None:
+            available = self.get_available()
         for claim in new_claims:
-            available -= self._get_request(me, (claim.run, claim.task))
-        running, is_isolated = running or self.count_running(), candidates.is_isolated()
+            available -= self.get_request(me, (claim.run, claim.task))
+        if running is None:
+            running = self.count_running()
+        is_isolated = candidates.is_isolated()
         claimable = (
             task
             for task in self.open_tasks.with_requests.values()
@@ -252,12 +327,13 @@ class Claimer:
         """Return the resources that each member's active claims reserve."""
         reserved: dict[PeerId, Resources] = {}
         for peer, key in self._list_claims():
-            reserved[peer] = reserved.get(peer, NO_RESOURCES) + self._get_request(peer, key)
+            reserved[peer] = reserved.get(peer, NO_RESOURCES) + self.get_request(peer, key)
         return reserved
 
-    def _get_request(self, peer: PeerId, key: TaskKey) -> Resources:
+    def get_request(self, peer: PeerId, key: TaskKey) -> Resources:
+        """Return the resources that a task reserves on a peer."""
         run = self.candidates.state.run(key[0])
-        if run is None or key[1] not in run.specs or is_for_workers(run):
+        if run is None or key[1] not in run.specs or is_for_workers(run) or is_dispatcher(run.specs[key[1]]):
             return NO_RESOURCES
         return self.candidates.get_request(peer, run.specs[key[1]].labels)
 
@@ -283,11 +359,11 @@ class Claimer:
                 self.workers.add(open_task)
             else:
                 running[open_task.member] += 1
-                yield self._claim(open_task)
+                yield self.claim(open_task)
 
     def get_free_workers(self) -> Mapping[int, Tags]:
         """Return the waiting local workers that have not been assigned a task."""
-        if not self.workers.local.waiting or not self._may_claim():
+        if not self.workers.local.waiting or not self.may_claim():
             return {}
         assigned = {held.worker for held in self.held.values()}
         may_serve = Fitness(self.candidates).may_serve
@@ -304,10 +380,9 @@ class Claimer:
     def claim_immediately(self, key: TaskKey) -> Claim | None:
         """Claim a task regardless of its labels and of free slots."""
         open_task = self.open_tasks.get(key)
-        if open_task is None or not self._may_claim():
+        if open_task is None or not self.may_claim():
             return None
-        self.open_tasks.remove(key)
-        return self._claim(open_task)
+        return self.claim(open_task)
 
     def approve(self, request: ApprovalDecided) -> Claim:
         """Claim a gate to record the user's decision. Raise UserError if that is not possible."""
@@ -322,13 +397,15 @@ class Claimer:
             self.held.approvals[request.run, request.task, claim.attempt] = request
         return claim
 
-    def _may_claim(self) -> bool:
+    def may_claim(self) -> bool:
         return not self.stopping and self.candidates.state.authority.has_role(self.candidates.me, "work")
 
-    def _may_claim_jobs(self) -> bool:
-        return self.candidates.is_offer_known and self._may_claim()
+    def may_claim_jobs(self) -> bool:
+        return self.candidates.is_offer_known and self.may_claim()
 
-    def _claim(self, open_task: OpenTask, placement: PlacementRecord | None = None) -> Claim:
+    def claim(self, open_task: OpenTask, placement: PlacementRecord | None = None) -> Claim:
+        """Close an open task, and return the op that claims it."""
+        self.close(open_task.key)
         id, task = open_task.key
         self.local_attempts.setdefault(open_task.key, set()).add(open_task.attempt)
         run = self.candidates.state.run(id)
@@ -361,15 +438,24 @@ class Claimer:
 
     def count_local_free_slots(self) -> int:
         """Return the number of additional jobs that this peer would accept now."""
-        return max(0, self.candidates.get_slots(self.candidates.me) - self.held.count_jobs())
+        return max(0, self.candidates.get_slots(self.candidates.me) - self.held.count_jobs() - self.loan.lent)
 
     def count_free_slots(self) -> dict[PeerId, int]:
-        """Return each member's declared slots minus its active claims."""
-        free = {peer: self.candidates.get_slots(peer) for peer in self.candidates.state.members}
-        free[self.candidates.me] = self.count_local_free_slots()
-        for lease in self.leases.get_active():
-            if lease.claim.author in free and not self._is_for_worker(lease.claim.op.run):
-                free[lease.claim.author] -= 1
+        """Return each member's declared slots minus its active claims.
+
+        Lent slots count as free, because a due job recalls them. So does the slot for a borrower's set-up, whose end
+        other members cannot see.
+        """
+        candidates, slotless = self.candidates, (JobKind.DISPATCHER, JobKind.BORROWER)
+        free = {peer: candidates.get_slots(peer) for peer in candidates.state.members}
+        own = sum(held.worker is None and held.kind not in slotless for held in self.held.values())
+        free[candidates.me] = max(0, candidates.get_slots(candidates.me) - own)
+        for key, lease in self.leases.items():
+            peer = lease.claim.author
+            if lease.expired or peer not in free or self._is_for_worker(key[0]):
+                continue
+            if candidates.get_kind(peer, key) not in slotless:
+                free[peer] -= 1
         return free
 
     def _is_for_worker(self, id: RunId) -> bool:
@@ -378,7 +464,10 @@ class Claimer:
 
     def count_running(self, *, for_workers: bool = False) -> Counter[PeerId]:
         """Count the jobs that this peer holds for each member or, with `for_workers`, the worker tasks."""
-        held = (claim for claim in self.held.values() if (claim.worker is not None) == for_workers)
+        if for_workers:
+            held = (claim for claim in self.held.values() if claim.worker is not None)
+        else:
+            held = (claim for claim in self.held.values() if claim.occupies_slot)
         runs = (self.candidates.state.run(claim.key[0]) for claim in held)
         return Counter(self.candidates.get_quota_owner(run) for run in runs if run is not None)
 
@@ -405,7 +494,7 @@ class Claimer:
     def get_next_due(self) -> float:
         """Return the time at which the next task may be claimed, or infinity if there is none."""
         due = float("inf")
-        if len(self.open_tasks) and self.count_local_free_slots() and self._may_claim_jobs():
+        if len(self.open_tasks) and self._count_claimable_jobs() and self.may_claim_jobs():
             job_delays = self._compute_delays(self.open_tasks, budget=self._build_budget())
             due = self.open_tasks.get_next_due(job_delays, self.count_running())
         if len(self.workers) and (queues := self.workers.find_queues(self.get_free_workers().values())):

@@ -23,12 +23,14 @@ still running.
 
 The cause of a stop determines what is recorded. After "lost", the attempt belongs to another claim, so no result is
 recorded. After "released", the attempt is abandoned, unless the task finished before it could be stopped. After
-"cancelled", a task that had started always records a result.
+"cancelled", a task that had started always records a result. A pilot that is stopped because its dispatcher has ended
+records the dispatcher's status.
 
 Invariants:
 
 - A claim emits `StartTask` at most once, and never after a stop. It emits `StopTask` only if it has started.
 - A claim occupies its slot or worker until it is dropped, which includes the time in which its task is stopping.
+  A dispatcher has no slot, and a borrower gives its own up after its set-up (see `scheduling.lists`).
 - `lease_until` is counted from a time before the other members saw the claim or its heartbeat, so it passes here first.
   Only protected tasks and tasks that require connectivity are stopped then. Others continue, and may run twice.
 - A protected task is killed without a grace period when it loses its lease or its claim, even if it is already
@@ -50,6 +52,7 @@ from coterie_protocols.scheduling.claims.conditions import Conditions
 from coterie_protocols.scheduling.claims.open_tasks import TaskKey, is_careful
 from coterie_protocols.scheduling.claims.workers import is_for_workers, is_singleton_task
 from coterie_protocols.scheduling.fitness import Fitness
+from coterie_protocols.scheduling.lists.jobs import PILOT_KINDS, JobKind, ListKey
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.attempts import describe_attempt
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
@@ -64,6 +67,7 @@ class HeldClaim:
     """A claim of this peer. `start_at` is None once the task has started. `stop` is set if the task must end early."""
 
     key: TaskKey
+    job: str
     claim: ClaimRecord
     start_at: float | None
     lease_until: float
@@ -78,6 +82,19 @@ class HeldClaim:
     is_killed: bool = False
     has_begun: bool = False
     """Whether the job has an `if`, which has been found to hold."""
+    kind: JobKind = JobKind.ORDINARY
+    is_set_up: bool = False
+    """Whether a borrower has given up the slot for its set-up. That is permanent, because the slot is soon taken."""
+    is_dismissed: bool = False
+    """Whether a pilot was stopped because its dispatcher had ended."""
+
+    @property
+    def list_key(self) -> ListKey:
+        return self.key[0], self.job
+
+    @property
+    def occupies_slot(self) -> bool:
+        return self.worker is None and self.kind is not JobKind.DISPATCHER and not self.is_set_up
 
     def build_release(self, *, unstarted: bool = False) -> Release:
         unstarted = self.is_protected and (unstarted or self.start_at is not None)
@@ -118,15 +135,22 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         return any(run is None or run.submission is None or not is_singleton_task(run.submission.op) for run in runs)
 
     def count_jobs(self) -> int:
-        """Return the number of occupied slots."""
-        return sum(held.worker is None for held in self._held.values())
+        """Return the number of occupied slots, without those that are lent."""
+        return sum(held.occupies_slot for held in self._held.values())
+
+    def list_kind(self, kind: JobKind) -> list[HeldClaim]:
+        """Return the claims for one kind of job, oldest first."""
+        return [held for held in self._held.values() if held.kind is kind]
 
     def hold(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, worker: int | None = None) -> None:
         """Start holding a claim. Its task starts once competing claims have had time to arrive."""
         settings, state = self._settings, self._state
+        job, kind = run.specs[key[1]].job, self._candidates.get_kind(self._candidates.me, key)
         if key[1] in run.protected_tasks:  # the grant decides between competing claims
             acks = AwaitedAcks(claim.cid, set(), now)
-            self._held[claim.cid] = HeldClaim(key, claim, now, float("-inf"), acks, worker=worker, is_protected=True)
+            self._held[claim.cid] = HeldClaim(
+                key, job, claim, now, float("-inf"), acks, worker=worker, is_protected=True, kind=kind
+            )
             return
         stable = now - self._candidates.presence.changed_at >= settings.stable_after_s
         has_competitors = any(
@@ -138,11 +162,15 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             delay = max(delay, settings.group_settle_s)
         if self._results.get(key) is not None:
             acks = AwaitedAcks(claim.cid, set(), now)
+            if kind in PILOT_KINDS:
+                delay = 0.0  # the run waits for it, and a competing claim would record the same status
         elif self._presumes_unstarted_need(run, key[1]):
             acks = AwaitedAcks(claim.cid, self._candidates.find_other_runners(), now, needs_events=True)
         else:
             acks = AwaitedAcks(claim.cid, self._candidates.find_nearer_rivals(run, claim), now)
-        self._held[claim.cid] = HeldClaim(key, claim, now + delay, now + settings.lease_s, acks, worker=worker)
+        self._held[claim.cid] = HeldClaim(
+            key, job, claim, now + delay, now + settings.lease_s, acks, worker=worker, kind=kind
+        )
 
     def _presumes_unstarted_need(self, run: Run, task: str) -> bool:
         """Return whether a dependency was cancelled without a result. Another member may have started it meanwhile."""
@@ -187,6 +215,18 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         elif stop == "lost" and self._held[cid].is_protected:
             self._kill(self._held[cid], effects)
 
+    def dismiss_pilot(self, cid: Cid, now: float, effects: list[Effect]) -> None:
+        """End a pilot if its dispatcher has ended. If it has not started, `start_settled` records its result."""
+        held = self._held[cid]
+        if held.stop is not None or self._results.get_from_dispatcher(held.key) is None:
+            return
+        if held.start_at is None:
+            held.is_dismissed = True
+            self.stop(cid, "released", "the list has ended", effects)
+        else:
+            held.start_at = now
+            held.acks.peers.clear()
+
     def start_settled(self, now: float, effects: list[Effect]) -> list[Op]:
         """Start the tasks whose claims have settled. Record predetermined results instead of executing their tasks."""
         ops: list[Op] = []
@@ -197,7 +237,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                 result = self._results.get(held.key)
                 if result is not None:
                     del self._held[cid]
-                    ops += build_result_ops(held.claim, result)
+                    ops += self._build_predetermined_ops(held, result)
                 elif (run := self._state.run(held.key[0])) and (skip := self._conditions.get_skip(run, held.key[1])):
                     del self._held[cid]
                     held.reason, held.inputs = "its condition is false", self._describe_inputs(held)
@@ -217,6 +257,12 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                         self._candidates.workers.mark_working(held.worker)
                     effects.append(self._build_start_effect(held))
         return ops
+
+    def _build_predetermined_ops(self, held: HeldClaim, result: TaskResult) -> list[Op]:
+        if result != self._results.get_from_dispatcher(held.key):
+            return build_result_ops(held.claim, result)
+        held.inputs = self._describe_inputs(held)  # if they change, the pilot must reopen with its dispatcher
+        return self._build_result_ops(held, result)
 
     def _has_settled_needs(self, held: HeldClaim) -> bool:
         run = self._state.run(held.key[0])
@@ -312,6 +358,8 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         match held.stop:
             case "lost":  # the release has no effect on the task, but shows in its history that the attempt started
                 return [] if self._state.run(held.key[0]) is None else [held.build_release()]
+            case "released" if held.is_dismissed and (result is None or result.status != "failure"):
+                return self._build_dismissal(held, result)
             case "released" if result is not None and result.status != "cancelled":
                 return self._build_result_ops(held, result)  # it finished before it could be stopped
             case "released":
@@ -324,6 +372,13 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                 held.reason = stimulus.reason[:REASON_CHARS_MAX]
                 is_returned = held.is_protected and stimulus.unstarted
                 return [held.build_release(unstarted=True)] if is_returned else self._abandon(held, None)
+
+    def _build_dismissal(self, held: HeldClaim, partial: TaskResult | None) -> list[Op]:
+        """Record the dispatcher's status with the pilot's log, unless the dispatcher has reopened in the meantime."""
+        ending = self._results.get_from_dispatcher(held.key)
+        if ending is None:
+            return self._abandon(held, partial)
+        return self._build_result_ops(held, replace(partial or ending, status=ending.status, reason=""))
 
     def _build_result_ops(self, held: HeldClaim, result: TaskResult) -> list[Op]:
         run = self._state.run(held.key[0])

@@ -214,6 +214,19 @@ class OpenTasks:
         self.record_turn(candidate[1].member)
         return candidate[1]
 
+    def preview(self, now: float, delays: Mapping[TaskKey, float | None]) -> tuple[list[OpenTask], float]:
+        """Return the tasks that are due and the time at which the next one is, without changing the queue."""
+        due, next_due = list[OpenTask](), float("inf")
+        for key, task in self._open_tasks.items():
+            if key in self._overflow.get(task.member, ()):
+                continue
+            due_at = _get_due_time(task, delays) if key in self._waiting else now
+            if due_at <= now:
+                due.append(task)
+            else:
+                next_due = min(next_due, due_at)
+        return due, next_due
+
     def record_turn(self, member: PeerId) -> None:
         """Record that one of a member's tasks was chosen."""
         self._passed_over_since.pop(member, None)

@@ -17,6 +17,7 @@ from coterie_protocols.names import EXPANSION_LABEL, RELEASE_LABEL
 from coterie_protocols.results import expand_with_dependents
 from coterie_protocols.scheduling.authority.approval import KEPT_EXPANSION, get_gate, is_fork_request
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
+from coterie_protocols.scheduling.lists.jobs import list_pilots_of
 from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run
@@ -56,6 +57,8 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
     if previous is None or previous.submission is None or previous.submission.op.is_debug:
         return {}
     rerun_tasks = select_tasks_to_rerun(previous, rerun, state.authority)
+    # A dispatcher cannot work without pilots, even if the rerun names only the dispatcher.
+    rerun_tasks |= {pilot for task in rerun_tasks for pilot in list_pilots_of(previous, task)}
     # Another plan may name approvers that the earlier expansions did not know, and only a new expansion asks them.
     may_have_new_approvers = run.submission.op.plan != previous.submission.op.plan and any(
         previous.specs[task].environment for task in rerun_tasks

@@ -18,6 +18,7 @@ from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.claims.open_tasks import TaskKey
 from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.finality.run_decisions import NOT_RETRIED
+from coterie_protocols.scheduling.lists.jobs import find_dispatcher
 from coterie_protocols.scheduling.runs.reruns import get_reused_results
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
@@ -113,7 +114,7 @@ def _build_done(claim: ClaimRecord, result: TaskResult, inputs: StartInputs) -> 
 
 
 class PredeterminedResults:
-    """Results that need no execution: those reused by a rerun, and those of tasks that must not start."""
+    """Results that need no execution: those that a rerun reuses, and those of tasks that need not or must not start."""
 
     def __init__(self, state: State, get_name: Callable[[PeerId], str]) -> None:
         self._state = state
@@ -133,4 +134,16 @@ class PredeterminedResults:
                 self._rerun = (run.id, get_reused_results(run, self._state))
             if (reused := self._rerun[1].get(key[1])) is not None:
                 return reused
-        return build_kill_failure(run, key[1], self._state.authority, self._get_name)
+        return self.get_from_dispatcher(key) or build_kill_failure(run, key[1], self._state.authority, self._get_name)
+
+    def get_from_dispatcher(self, key: TaskKey) -> TaskResult | None:
+        """Return the result that a pilot takes from its dispatcher, if that has ended. None for any other task."""
+        run = self._state.run(key[0])
+        dispatcher = None if run is None else find_dispatcher(run, key[1])
+        if run is None or dispatcher is None:
+            return None
+        view = run.get_view(dispatcher.id, self._state.authority)
+        if view.status is None:
+            return None
+        at_ms = 0 if view.done is None else view.done.op.ended_ms
+        return TaskResult(view.status, started_ms=at_ms, ended_ms=at_ms)

@@ -1,0 +1,1 @@
+"""The local rules for the dispatcher and the pilots of a list (SPEC.md, section 8). None affects derived state."""
