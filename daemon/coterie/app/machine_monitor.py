@@ -11,9 +11,9 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.system.machine import compute_usable_memory
 from coterie.app.absences import Absences
 from coterie.node.ports.events import Store
-from coterie.settings.job_defaults import compute_default_job_memory
 from coterie.settings.settings import Settings
 from coterie.system.disk import (
     DISK_FULL_HINT,
@@ -40,7 +40,7 @@ def measure_machine(settings: Settings, owner_cpu_percent: float = 0.0) -> Machi
     gpus = detect_gpus()
     total = Resources(
         millicpus=round(1000 * (settings.machine_cpus or count_cpus())),
-        memory=settings.machine_memory or compute_default_job_memory(),
+        memory=settings.machine_memory or compute_usable_memory(),
         disk=min(shutil.disk_usage(settings.data_dir).free, AMOUNT_MAX),
         gpus=len(gpus),
     )

@@ -203,6 +203,7 @@ def build_services(
         ResultFinder(node, blob_fetcher, unix_ms, find_follower).open,
         node.members.get_name,
         extensions.actions.get,
+        lambda task: extensions.find_daemon_task(task),
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)
@@ -393,5 +394,6 @@ def _build_service(
         uploads=components.uploads,
         get_dashboard_address=lambda: extensions.get_dashboard_address(),
         map_summaries=extensions.map_summaries,
+        artifact_sources=extensions.artifact_sources,
         state_stores=extensions.stores,
     )

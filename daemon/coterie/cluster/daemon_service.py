@@ -14,7 +14,7 @@ from coterie.cluster.debugging.pause_views import list_pauses
 from coterie.cluster.diagnosis.authority import describe_unsafe_members, read_trigger, read_undeclared_trigger
 from coterie.cluster.diagnosis.internals import ClockLogView, RankingView, build_clock_log, build_ranking
 from coterie.cluster.diagnosis.voter_risks import find_voter_risk
-from coterie.cluster.interface import MapSummary, Values
+from coterie.cluster.interface import ArtifactSource, MapSummary, Values
 from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
@@ -110,6 +110,7 @@ class DaemonService:
     """
     get_dashboard_address: Callable[[], str] = lambda: ""
     map_summaries: Sequence[MapSummary] = ()
+    artifact_sources: Sequence[ArtifactSource] = ()
     state_stores: Sequence[FeatureStore] = ()
     uploads: UploadProgress = field(default_factory=UploadProgress)
     running_version: str = field(default_factory=lambda: version("coterie"))
@@ -265,18 +266,18 @@ class DaemonService:
         """Wait briefly for another member to store a run's plan and source tree. May raise NotFound."""
         return await wait_for_copy(self._find_run(prefix), self._replica, self.blobs, self.network, self.uploads)
 
-    def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
+    async def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
         """Return the artifacts that a run has produced so far. May raise NotFound."""
         return tuple(
             ArtifactView(artifact.name, compute_artifact_id(artifact), artifact.size_bytes, artifact.blob)
-            for artifact in self._find_artifacts(self._find_run(prefix))
+            for artifact in await self._find_artifacts(self._find_run(prefix))
         )
 
     @asynccontextmanager
     async def open_artifact(self, prefix: str, name: str) -> AsyncGenerator[AsyncIterator[bytes]]:
         """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
         run = self._find_run(prefix)
-        artifacts = {artifact.name: artifact for artifact in self._find_artifacts(run)}
+        artifacts = {artifact.name: artifact for artifact in await self._find_artifacts(run)}
         if name not in artifacts:
             raise NotFound(f"the run has no artifact {name!r}", suggest_names(name, artifacts))
         workers = {claim.author for task in run.specs for claim in run.get_claims(task)}
@@ -290,9 +291,11 @@ class DaemonService:
         async with aclosing(read_blob(self.blobs, artifacts[name].blob, 0)) as chunks:
             yield chunks
 
-    def _find_artifacts(self, run: Run) -> tuple[Artifact, ...]:
+    async def _find_artifacts(self, run: Run) -> tuple[Artifact, ...]:
         renamed = (conflict.renamed for conflict in find_artifact_conflicts(run, self._replica.runs))
-        artifacts = (*self._replica.runs.get_published_artifacts(run), *renamed)
+        artifacts = [*self._replica.runs.get_published_artifacts(run), *renamed]
+        for list_more in self.artifact_sources:
+            artifacts += await list_more(run)
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
     def _build_view(self, run: Run, cache: JobViewCache | None = None) -> RunView:

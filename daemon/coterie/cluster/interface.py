@@ -1,6 +1,6 @@
 """The protocols through which the API routes use the daemon."""
 
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from pathlib import Path
 from typing import Literal, Protocol
@@ -23,6 +23,8 @@ from coterie.cluster.views import (
     ValueView,
     VerifyView,
 )
+from coterie_protocols.clock.job_files import Artifact
+from coterie_protocols.scheduling.runs.run import Run
 
 
 class Values(Protocol):
@@ -58,6 +60,8 @@ class Environments(Protocol):
 
 
 MapSummary = Callable[[RunView], Iterable[MapView]]
+ArtifactSource = Callable[[Run], Awaitable[list[Artifact]]]
+"""Returns the artifacts of a run that no event lists."""
 
 
 class RunViews(Protocol):
@@ -142,7 +146,7 @@ class Daemon(RunViews, Protocol):
         """Wait briefly for another member to store a run's plan and source tree. May raise NotFound."""
         ...
 
-    def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
+    async def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
         """Return the artifacts that a run has produced so far. May raise NotFound."""
         ...
 

@@ -14,6 +14,7 @@ FEATURES: tuple[str, ...] = (
     "coterie.features.images",
     "coterie.features.state",
     "coterie.features.maps",
+    "coterie.features.items",
     "coterie.features.exec",
     "coterie.features.migration",
     "coterie.features.dashboard",

@@ -5,11 +5,12 @@ from dataclasses import dataclass, field
 
 from prometheus_client.registry import Collector
 
-from coterie.actions.runner.jobs.feature_actions import FeatureAction, StateReader
+from coterie.actions.runner.jobs.feature_actions import FeatureAction, SavedParts, StateReader
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
+from coterie.actions.runner.runner import FindDaemonTask
 from coterie.api.services import ApiExtensions
-from coterie.cluster.interface import MapSummary, RunViews
+from coterie.cluster.interface import ArtifactSource, MapSummary, RunViews
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.cluster.retention.feature_stores import FeatureStore
@@ -26,6 +27,7 @@ from coterie.features import iter_features, load_target
 from coterie.forge.credentials.app_key import AppKey
 from coterie.forge.reporting.reporter import CommentUpdater
 from coterie.forge.sync.service import RepositoryService
+from coterie.formats.map_progress import BatchProgress
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
 from coterie.node.ports.network import MemberStreams
@@ -34,6 +36,13 @@ from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.settings.model import ModelT
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
+from coterie_protocols.effects import StartTask
+from coterie_protocols.names import Cid
+from coterie_protocols.scheduling.runs.run import Run
+
+OpenSaves = Callable[[Run, str, Cid], SavedParts]
+"""Takes a task, and the claim under which it saves. A reader has none."""
+PublishProgress = Callable[[StartTask, BatchProgress], None]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -48,6 +57,10 @@ class Extensions(ApiExtensions):
     stores: list[FeatureStore] = field(default_factory=list[FeatureStore])
     state_readers: list[StateReader] = field(default_factory=list[StateReader])
     map_summaries: list[MapSummary] = field(default_factory=list[MapSummary])
+    save_openers: list[OpenSaves] = field(default_factory=list[OpenSaves])
+    progress_publishers: list[PublishProgress] = field(default_factory=list[PublishProgress])
+    artifact_sources: list[ArtifactSource] = field(default_factory=list[ArtifactSource])
+    find_daemon_task: FindDaemonTask = lambda _: None
     job_tokens: TokenIssuer | None = None
     update_pull_request_comment: CommentUpdater | None = None
     may_quote_logs: Callable[[str], bool] = lambda _: False

@@ -26,3 +26,5 @@ class BatchProgress:
     failed: int = 0
     restored: int = 0
     failures: tuple[FailedItem, ...] = ()
+    total: int = 0
+    """The number of all items, which only a dispatcher reports."""

@@ -5,10 +5,11 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
+from coterie.system.machine import compute_usable_memory
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.secret_url import is_http
 from coterie.settings.github_setting import GitHubConfig, GitHubSetting
-from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
+from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES
 from coterie.settings.keep_setting import KeepConfig, KeepSetting
 from coterie.settings.model import LOCAL_RUNS, Live, RestartFor, SettingsModel, Shared
 from coterie.settings.pause_setting import PauseConfig, PauseSetting
@@ -304,7 +305,7 @@ class CoreSettings(SettingsModel, defer_build=True):
     """Number of CPUs. 0: all CPUs. Steps always run at a lower priority (nice 10), so that the daemon can send
     heartbeats."""
     job_memory: Annotated[Size, Live.CAPACITY, LOCAL_RUNS] = Field(
-        default_factory=compute_default_job_memory, ge=1024**2, le=1024**5
+        default_factory=compute_usable_memory, ge=1024**2, le=1024**5
     )
     """Maximum memory. null: seven eighths of this machine's memory."""
     job_disk: Annotated[Size | None, Live.CAPACITY, LOCAL_RUNS] = Field(default=None, ge=1024**2, le=1024**5)

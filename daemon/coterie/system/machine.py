@@ -59,6 +59,11 @@ def get_memory_bytes() -> int:
     return min(size, read_memory_quota() or size)
 
 
+def compute_usable_memory() -> int:
+    """Return 7/8 of the machine's memory, leaving the rest for the daemon and other programs."""
+    return get_memory_bytes() * 7 // 8
+
+
 def get_machine_resources() -> dict[str, float]:
     """Return this machine's resources in the engine's units: `cpu` in CPUs and `memory` in bytes."""
     return {"cpu": float(count_cpus()), "memory": float(get_memory_bytes())}

@@ -50,6 +50,8 @@ _FALSE_PLACEHOLDER: Final = TaskResult("failure", reason="the task is a placehol
 """A submitter can mark any task as one. Placeholders are exempt from parts of the policy, and gates from all of it."""
 
 SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], Awaitable[tuple[Submission, ScopedValues]]]
+FindDaemonTask = Callable[[StartTask], Callable[[LogWriter, ArtifactStore], Awaitable[TaskResult]] | None]
+"""Returns what runs in place of a task that has no slot. Its steps must not run, or any job could evade the slots."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +70,7 @@ class TaskServices:
     """Returns None for a task that has nothing to do with the reuse of results."""
     name_member: Callable[[PeerId], str] = str
     find_feature_action: FindFeatureAction = find_no_action
+    find_daemon_task: FindDaemonTask = lambda _: None
 
 
 class LocalRunner:
@@ -96,6 +99,10 @@ class LocalRunner:
         started_ms = self._wall_ms()
         try:
             plan = self._plans.read(task.plan)
+            if (run_in_daemon := self._services.find_daemon_task(task)) is not None:
+                self._enforce_policy(task, plan)
+                report(None)
+                return await run_in_daemon(log, store)
             workflow = await self._load_workflow(task, plan)
         except BadMessage as error:
             result = TaskResult("failure", reason=f"cannot read the plan: {error}")

@@ -193,7 +193,7 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
     @routes.get("/v1/workflows/{run}/artifacts", DASHBOARD, READER)
     async def artifacts(run: str) -> views.ArtifactsView:
         """List the artifacts that a run has produced so far."""
-        return views.ArtifactsView(daemon.list_artifacts(run))
+        return views.ArtifactsView(await daemon.list_artifacts(run))
 
     @routes.get("/v1/workflows/{run}/copies")
     async def copies(run: str) -> views.CopiesView:

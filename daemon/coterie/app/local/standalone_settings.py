@@ -7,6 +7,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
+from coterie.system.machine import compute_usable_memory
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.containers.engine import EngineChoice, NoEngine, find_engine
 from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR
@@ -20,7 +21,6 @@ from coterie.settings.job_defaults import (
     ACTION_URL,
     JOB_FILES,
     JOB_PROCESSES,
-    compute_default_job_memory,
 )
 from coterie.system.disk import compute_default_job_disk
 from coterie.system.gpus import detect_gpus
@@ -65,7 +65,7 @@ def load_standalone_settings() -> RunnerSettings:
             tool_caches=list_tool_caches(None, configured_dir, os.environ),
         ),
         job_limits=ResourceLimits(
-            memory=compute_default_job_memory(),
+            memory=compute_usable_memory(),
             processes=JOB_PROCESSES,
             files=JOB_FILES,
         ),
@@ -123,7 +123,7 @@ class LocalLabels:
     @cached_property
     def _capacity(self) -> Resources:
         disk = compute_default_job_disk(get_default_data_dir())
-        return Resources(1000 * count_cpus(), compute_default_job_memory(), disk, len(detect_gpus()))
+        return Resources(1000 * count_cpus(), compute_usable_memory(), disk, len(detect_gpus()))
 
     def find_rejected_outcome(self, job: PlannedJob) -> JobOutcome | None:
         """Return the outcome of a job that cannot run here, or None if it can run.

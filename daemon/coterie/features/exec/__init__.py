@@ -8,7 +8,7 @@ its output and its `local_files`.
 from coterie.features import Command, Feature
 
 FEATURE = Feature(
-    needs=("coterie.features.state", "coterie.features.maps"),
+    needs=("coterie.features.state", "coterie.features.maps", "coterie.features.items"),
     install="install:install",
     commands=(
         Command("exec", "command:exec_command", "Run a command on your machines, once or for each item.", "Workflows"),

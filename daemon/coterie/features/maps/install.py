@@ -5,7 +5,7 @@ from functools import partial
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.features.host import FeatureHost
 from coterie.features.maps.action import run_engine_step
-from coterie.features.maps.progress import PROGRESS_SERVICE, ProgressBoard
+from coterie.features.maps.progress import PROGRESS_SERVICE, ProgressBoard, Report
 from coterie.features.maps.summary import summarize_maps
 from coterie_protocols.names import ENGINE_ACTION
 
@@ -17,4 +17,7 @@ def install(host: FeatureHost) -> None:
     [read_state] = host.extensions.state_readers
     repair = RepairClient(host.node, host.streams)
     host.extensions.actions[ENGINE_ACTION] = partial(run_engine_step, board, repair, read_state)
+    host.extensions.progress_publishers.append(
+        lambda task, progress: board.publish(Report(task.run, task.task, task.claim, progress))
+    )
     host.extensions.map_summaries.append(lambda run: summarize_maps(run, board.get, host.node.now().wall_ms))

@@ -28,7 +28,8 @@ log = structlog.get_logger(__name__)
 
 
 def _check_bounds(progress: BatchProgress) -> BatchProgress:
-    numbers = (progress.done, progress.failed, progress.restored, *(item.index for item in progress.failures))
+    numbers: tuple[int, ...] = (progress.done, progress.failed, progress.restored, progress.total)
+    numbers += tuple(item.index for item in progress.failures)
     if not all(0 <= number <= COUNT_MAX for number in numbers):
         raise ValueError("a number is out of range")
     failures = (

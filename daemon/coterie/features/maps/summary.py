@@ -12,7 +12,7 @@ from coterie.cluster.views import JobView, MapView, RunView
 from coterie.features.maps.progress import BoundedProgress
 from coterie.formats.humanize import format_duration
 from coterie.formats.map_progress import BatchProgress
-from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, ITEMS_SUFFIX
 
 FAILURES_SHOWN_MAX: Final = 20
 _ENDED: Final = ("success", "failure", "cancelled", "skipped")
@@ -33,6 +33,9 @@ def summarize_maps(
                 part.id: _read_output(part) or get_live(run.run, part.id) or BatchProgress() for part in batches
             }
             yield _summarize(job, dividers[0], batches, progress, now_ms / 1000)
+        elif batches and DISPATCHER_LABEL in job.labels:
+            report = _read_output(job) or get_live(run.run, job.id) or BatchProgress()
+            yield _summarize_queue(job, batches, report, now_ms / 1000)
 
 
 def _read_output(batch: JobView) -> BatchProgress | None:
@@ -74,6 +77,34 @@ def _summarize(
         failures=tuple(failures[:FAILURES_SHOWN_MAX]),
         parts=tuple(part.id for part in parts),
         troubled_parts=tuple(part.id for part in parts if _has_own_problem(part)),
+    )
+
+
+def _summarize_queue(job: JobView, pilots: Sequence[JobView], report: BatchProgress, now_s: float) -> MapView:
+    """`job` is the dispatcher. A pilot that has a reason for its failure has not just taken the dispatcher's status."""
+    rate = None
+    if job.attempts and job.kept_from is None:
+        end_s = _to_seconds(job.ended_at) if job.ended_at else now_s
+        took_s = end_s - _to_seconds(job.attempts[-1].started_at)
+        count = report.done + report.failed - report.restored
+        rate = count / took_s if count > 0 and took_s > 0 else None
+    remaining = report.total - report.done - report.failed
+    remaining_s = max(0, remaining) / rate if rate and job.status == "running" else None
+    summary = _format_summary(report.total, report.done, report.failed, rate, remaining_s)
+    return MapView(
+        id=job.id,
+        status=job.status,
+        started_at=job.started_at,
+        needs=job.needs,
+        total=report.total or None,
+        done=report.done,
+        failed=report.failed,
+        rate=rate,
+        remaining_s=remaining_s,
+        summary=summary if report.total else job.reason,
+        failures=report.failures,
+        parts=tuple(pilot.id for pilot in pilots),
+        troubled_parts=tuple(pilot.id for pilot in pilots if pilot.pauses or (pilot.has_failed and pilot.reason)),
     )
 
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.features.host import FeatureHost
 from coterie.features.state.action import create_directory, identify_job, read_name, restore_contents, run_state_step
 from coterie.features.state.attempt import AttemptKeeper
@@ -13,11 +14,14 @@ from coterie.features.state.contents import SingleTree
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
 from coterie.features.state.named.install import build_named_keeper, install_named_state
 from coterie.features.state.retention import StateRetention
-from coterie.features.state.saves import Slot
+from coterie.features.state.saved_parts import KeptParts
+from coterie.features.state.saves import Slot, hash_json
 from coterie.features.state.store import StateStore
 from coterie.features.state.upkeep import StateUpkeep
 from coterie.formats.saved_output import OUTPUTS_INPUT
-from coterie_protocols.names import STATE_ACTION
+from coterie_protocols.names import STATE_ACTION, Cid
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.run_numbers import get_first_run
 
 
 def install(host: FeatureHost) -> None:
@@ -55,6 +59,11 @@ def install(host: FeatureHost) -> None:
                 contents = SingleTree(create_directory(call, job, call.workspace.temp / directory))
                 await restore_contents(call, keeper, contents)
 
+    def open_parts(run: Run, task: str, claim: Cid) -> KeptParts:
+        slot = Slot(get_first_run(run), run.id, task, hash_json([task, {}]))
+        return KeptParts(AttemptKeeper(client, host.sign, slot, claim, JobTrace()))
+
+    host.extensions.save_openers.append(open_parts)
     host.extensions.state_readers.append(read_other)
     host.streams.register(STATE_SERVICE, StateServer(node, store, retention.would_keep, host.is_leaving).handle_stream)
     host.extensions.actions[STATE_ACTION] = run_step

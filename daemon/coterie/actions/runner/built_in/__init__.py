@@ -26,6 +26,7 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "coterie/runner": "self_hosted_runner:SELF_HOSTED_RUNNER",
     "coterie/state": "declared:STATE",
     "coterie/engine": "declared:ENGINE",
+    "coterie/pilot": "declared:PILOT",
 }
 """`module:name` by lower-case `owner/repository[/path]`. All versions of an action share one implementation."""
 _OWN_ENGINE_ACTIONS: Final[Mapping[str, str]] = {

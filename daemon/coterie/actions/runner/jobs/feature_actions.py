@@ -1,10 +1,10 @@
 """The hook through which a feature implements an action that stays active for the rest of its job."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Protocol
 
 import trio
 
@@ -61,6 +61,18 @@ class RunningJob:
     """Runs after the last step, if all have succeeded. Raises ActionFailed to fail the job."""
     has_finished_steps: bool = False
     has_succeeded: bool = False
+
+
+class SavedParts(Protocol):
+    """The saves of a task that runs in the daemon. Calls must not overlap, and may raise UserError or BadMessage."""
+
+    async def restore(self, warn: Callable[[str], None]) -> list[bytes] | None:
+        """Return the newest save of the task, or of the runs that it continues."""
+        ...
+
+    async def save(self, parts: Sequence[bytes]) -> None:
+        """Return once another machine has the save too, or none can take it."""
+        ...
 
 
 FeatureAction = Callable[["ActionCall", RunningJob], Awaitable[None]]

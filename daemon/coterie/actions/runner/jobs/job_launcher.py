@@ -1,7 +1,8 @@
 """Sets up the sandbox, the token and the services of one job, and runs its steps with them."""
 
+import os
 import platform
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -44,7 +45,9 @@ from coterie.actions.sandbox.isolation.token_files import find_token_files
 from coterie.actions.sandbox.workspace import link_repository_name
 from coterie.formats.log_lines import IMAGE_LINE_PREFIX
 from coterie.system.disk import compute_default_job_disk
-from coterie_protocols.names import INTERNET_ONLY_LABEL, OFFLINE_LABEL
+from coterie.system.machine import compute_usable_memory
+from coterie_protocols.names import INTERNET_ONLY_LABEL, OFFLINE_LABEL, PILOT_LABEL
+from coterie_protocols.resources import parse_request
 from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.authority.token_permissions import may_request_identity, names_identity
@@ -80,6 +83,8 @@ class JobLauncher:
             settings = replace(settings, job_limits=replace(settings.job_limits, disk=disk))
         log.handle_line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
         authority = get_planned_authority(request.config.submission)
+        if authority.is_trusted and _borrows_slots(request.job.labels, settings):
+            settings = replace(settings, job_limits=_multiply_limits(settings.job_limits, settings.jobs_max))
         sources = settings.actions if authority.is_trusted else settings.actions.for_untrusted()
         # `$/` actions and the lockfile belong to the commit that the job's identity names. Only a poller can pin it.
         if authority.is_fetched and (called := find_remote_call(request.config.submission)):
@@ -312,6 +317,16 @@ class JobLauncher:
                 reason = token.identity if token else "it needs network access, and an event of an added repository"
                 write(f"##[warning]{NO_IDENTITY}: {reason}")
             yield gateway
+
+
+def _borrows_slots(labels: Sequence[str], settings: RunnerSettings) -> bool:
+    return PILOT_LABEL in labels and not parse_request(labels, settings.explicit_labels)
+
+
+def _multiply_limits(limits: ResourceLimits, slots: int) -> ResourceLimits:
+    """Return the limits of a job that stands for one in each slot. It still leaves memory for the daemon."""
+    memory = max(limits.memory, min(slots * limits.memory, compute_usable_memory()))
+    return replace(limits, cpus=min(slots * limits.cpus, max(limits.cpus, os.cpu_count() or 1)), memory=memory)
 
 
 async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:

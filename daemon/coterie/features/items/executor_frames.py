@@ -1,0 +1,43 @@
+"""The frames between a pilot and its executor. See `records.py` for their encoding.
+
+The executor connects to the socket in SOCKET_VARIABLE once for control, and once more for each lane. The value of each
+frame is an object with a `type`. Executors import this module, so it depends only on the standard library.
+"""
+
+from enum import StrEnum
+from typing import Final
+
+SOCKET_VARIABLE: Final = "COTERIE_PILOT_SOCKET"
+SETTINGS_VARIABLE: Final = "COTERIE_PILOT"
+"""A JSON object with the `exchange` directory, the `part_bytes` of archives, and the `memory` limit of a try."""
+INLINE_BYTES_MAX: Final = 1024**2
+INLINE_FILES_MAX: Final = 100
+"""A larger output travels as an archive."""
+
+
+class ToExecutor(StrEnum):
+    OPEN_LANE = "open-lane"
+    """For control: connect for the `lane` with this number."""
+    LEASE = "lease"
+    """Has the fields of a `Lease`, and `stops_at_failure`. Its bytes are the items."""
+    INPUT = "input"
+    """These follow a lease, with the content of its items' files in order."""
+
+
+class FromExecutor(StrEnum):
+    READY = "ready"
+    """For control: the set-up has succeeded."""
+    UNABLE = "unable"
+    """The set-up has failed, or the command cannot be started. It has a `reason`."""
+    PART = "part"
+    """The next part of an archive is the file `name` in the exchange directory."""
+    ARCHIVED = "archived"
+    """The parts are complete, and belong to the `rows`."""
+    ENDED = "ended"
+    """The try of `position` has ended, and `has_failed` or not. Its `row` and output are here if they are small."""
+    SLOW = "slow"
+    """The try of `position` is still running, and no later one of its lease will start."""
+    NOTICE = "notice"
+    """A warning for the user, with a `topic` and a `text`."""
+    DONE = "done"
+    """The lane is ready for its next lease."""

@@ -1,0 +1,100 @@
+"""Lets this machine run dispatchers and pilots, and adds the routes that read a list. They are for the owner only."""
+
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
+from typing import Final
+
+from starlette.responses import Response
+
+from coterie.actions.runner.built_in.action import ActionCall
+from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.api.streams import StreamResponse
+from coterie.cluster.repair.exchange import RepairClient
+from coterie.cluster.shared_blobs import parse_user_cid
+from coterie.features.host import FeatureHost
+from coterie.features.items.dispatcher.job import DispatcherJobs
+from coterie.features.items.journal.journal import Cursor
+from coterie.features.items.journal.stored import StoredJournals
+from coterie.features.items.messages import ITEMS_SERVICE
+from coterie.features.items.pilot.action import run_pilot_step
+from coterie.features.items.pilot.pilot import PilotServices
+from coterie.features.items.pilot.slots import LentSlots
+from coterie.features.items.reader import ResultReader
+from coterie.features.items.roles import is_dispatcher
+from coterie.features.items.service import ItemsService
+from coterie.node.interface import Node
+from coterie.node.ports.tasks import ArtifactStore, LogWriter
+from coterie.node.transfer.fetch_server import read_blob
+from coterie_protocols.clock.job_files import Artifact
+from coterie_protocols.effects import StartTask
+from coterie_protocols.errors import NotFound
+from coterie_protocols.names import PILOT_ACTION, RunId
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.stimuli import TaskResult
+
+_BYTES: Final = "application/octet-stream"
+
+
+def install(host: FeatureHost) -> None:
+    node = host.node
+    extensions = host.extensions
+    service = ItemsService(node.me, host.streams)
+    host.streams.register(ITEMS_SERVICE, service.handle_stream)
+    [open_saves] = extensions.save_openers
+    [publish] = extensions.progress_publishers
+    journals = StoredJournals(node, host.run_blobs, open_saves)
+    dispatchers = DispatcherJobs(service, journals, RepairClient(node, host.streams), publish, host.settings.data_dir)
+    pilots = PilotServices(service, host.run_blobs, LentSlots(node))
+    reader = ResultReader(service, journals)
+
+    def find_task(task: StartTask) -> Callable[[LogWriter, ArtifactStore], Awaitable[TaskResult]] | None:
+        run = node.runs.get(task.run)
+        return partial(dispatchers.run, task) if run is not None and is_dispatcher(run, task.task) else None
+
+    async def run_pilot(call: ActionCall, job: RunningJob) -> None:
+        memory = host.jobs.settings.job_limits.memory
+        await run_pilot_step(pilots, memory=memory, part_bytes=host.settings.blob_bytes_max, call=call, job=job)
+
+    async def list_artifacts(run: Run) -> list[Artifact]:
+        tasks = [task for task in run.specs if is_dispatcher(run, task)]
+        return [artifact for task in tasks for artifact in await reader.list_artifacts(run, task)]
+
+    extensions.find_daemon_task = find_task
+    extensions.actions[PILOT_ACTION] = run_pilot
+    extensions.artifact_sources.append(list_artifacts)
+    extensions.tasks.append(pilots.lent_slots.run)
+    _add_routes(host, reader)
+
+
+def _add_routes(host: FeatureHost, reader: ResultReader) -> None:
+    routes = host.extensions.routes
+
+    @routes.get("/v1/lists/{run}/{job}/results", media_type=_BYTES, tags=["exec"])
+    async def read_list_results(run: str, job: str, count: int = 0, writer: str = "", follow: bool = False) -> Response:
+        """Return the committed results of a list that follow the first `count`. SPEC.md section 7.14 has the format.
+
+        With `follow`, wait briefly if there are none yet.
+        """
+        page = await reader.read(_get_list(host.node, run, job), job, Cursor(count, writer), follows=follow)
+        return Response(page, media_type=_BYTES)
+
+    @routes.get("/v1/lists/{run}/{job}/blobs/{cid}", media_type=_BYTES, tags=["exec"])
+    async def read_list_blob(run: str, job: str, cid: str) -> StreamResponse:
+        """Download a blob that a result of a list names, fetching it from another machine if necessary."""
+
+        @asynccontextmanager
+        async def download() -> AsyncGenerator[AsyncIterator[bytes]]:
+            blob = parse_user_cid(cid)
+            await reader.fetch(_get_list(host.node, run, job), blob)
+            async with aclosing(read_blob(host.blobs, blob, 0)) as chunks:
+                yield chunks
+
+        return StreamResponse(download, _BYTES)
+
+
+def _get_list(node: Node, run_id: str, job: str) -> Run:
+    run = node.runs.get(RunId(run_id))
+    if run is None or not is_dispatcher(run, job):
+        raise NotFound(f"run {run_id} has no list {job}", "pass the full ID of a run of `coterie exec --each`")
+    return run

@@ -1,0 +1,187 @@
+"""A journal in memory: its manifest and its tail. It does no I/O.
+
+Two journals that have the same writer for a record agree on all records up to it, because a dispatcher only appends to
+the journal that it has restored. A reader therefore needs only a `Cursor` to notice that another journal has won.
+"""
+
+import json
+from collections.abc import Container, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import groupby
+from typing import Final
+
+from coterie.features.items.journal.manifest import (
+    Archive,
+    Blob,
+    Manifest,
+    Segment,
+    Span,
+    Writer,
+    build_spans,
+    merge_spans,
+)
+from coterie.features.items.records import Record, Row
+from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedItem
+from coterie_protocols.names import Cid
+
+NOTICES_MAX: Final = 100
+
+
+@dataclass(frozen=True, slots=True)
+class Cursor:
+    """The number of records that a reader has, and the writer of the last."""
+
+    count: int = 0
+    writer: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Excerpt:
+    """What follows a cursor: the records of a `segment` after the first `skipped`, or else some of the tail."""
+
+    cursor: Cursor
+    """The position after it."""
+    is_last: bool
+    total: int
+    done: int
+    failed: int
+    notices: tuple[str, ...]
+    segment: Blob | None = None
+    skipped: int = 0
+    archives: tuple[str, ...] = ()
+    """The first blob of each archive that the segment's rows may name. Any other has been lost, and repeated."""
+
+
+@dataclass(slots=True)
+class Journal:
+    manifest: Manifest
+    tail: list[Record] = field(default_factory=list[Record])
+
+    def __len__(self) -> int:
+        return sum(segment.count for segment in self.manifest.segments) + len(self.tail)
+
+    def copy(self) -> "Journal":
+        """Return a journal that later changes of this one do not affect."""
+        manifest = self.manifest
+        lists = ("segments", "archives", "writers", "repeated", "failures", "notices")
+        return Journal(replace(manifest, **{name: getattr(manifest, name).copy() for name in lists}), self.tail.copy())
+
+    def take_over(self, claim: str, run_attempt: int) -> None:
+        """Continue as another dispatcher. In a rerun, the earlier failures no longer count."""
+        manifest = self.manifest
+        manifest.writers.append(Writer(claim, len(self)))
+        if manifest.run_attempt != run_attempt:
+            manifest.run_attempt = run_attempt
+            manifest.repeated = []
+            manifest.failures = []
+            manifest.notices = []
+            manifest.failed = 0
+            manifest.done = self.find_finished().count(1)
+
+    def list_blobs(self) -> list[Cid]:
+        parts = (part for archive in self.manifest.archives for part in archive.parts)
+        return [blob.cid for blob in (*parts, *(segment.blob for segment in self.manifest.segments))]
+
+    def drop(self, lost: Container[Cid]) -> None:
+        """Forget the records whose blobs are lost. The others get new numbers, so all readers have to start over."""
+        manifest = self.manifest
+        archives = [archive for archive in manifest.archives if not any(part.cid in lost for part in archive.parts)]
+        start = 0
+        for segment in manifest.segments:
+            end = start + segment.count
+            if segment.blob.cid in lost:
+                later = (archive for archive in archives if archive.record >= end)
+                archives = [archive for archive in archives if archive.record < start] + [
+                    replace(archive, record=archive.record - segment.count) for archive in later
+                ]
+            else:
+                start = end
+        manifest.archives = archives
+        manifest.segments = [segment for segment in manifest.segments if segment.blob.cid not in lost]
+        manifest.writers = []
+
+    def find_finished(self) -> bytearray:
+        """Return a byte for each item, which is 1 if the current attempt of the run has its result."""
+        manifest = self.manifest
+        is_finished = bytearray(manifest.total)
+        spans = [
+            *(span for segment in manifest.segments for span in segment.succeeded),
+            *_list_succeeded(self.tail),
+            *(archive.items for archive in manifest.archives if not archive.is_repeated),
+            *manifest.repeated,
+        ]
+        for span in spans:
+            positions = range(span.start, min(span.end, manifest.total))
+            is_finished[positions.start : positions.stop] = b"\1" * len(positions)
+        return is_finished
+
+    def append(self, records: Sequence[Record]) -> None:
+        manifest = self.manifest
+        rows = [record.row for record in records]
+        manifest.archives += _iter_archives(rows, len(self))
+        repeated = build_spans(row.position for row in rows if row.is_repeated)
+        manifest.repeated = list(merge_spans((*manifest.repeated, *repeated)))
+        failed = [row for row in rows if row.error]
+        manifest.failures += map(_describe_failure, failed[: FAILURES_MAX - len(manifest.failures)])
+        manifest.failed += len(failed)
+        manifest.done += len(rows) - len(failed)
+        self.tail += records
+
+    def add_notice(self, text: str) -> bool:
+        """Return whether it is new."""
+        notices = self.manifest.notices
+        is_new = text not in notices and len(notices) < NOTICES_MAX
+        if is_new:
+            notices.append(text)
+        return is_new
+
+    def seal(self, blob: Blob) -> None:
+        """Replace the tail by the segment that has its records."""
+        first = min((row.position for row, _ in self.tail if not row.parts), default=None)
+        self.manifest.segments.append(Segment(blob, len(self.tail), first, _list_succeeded(self.tail)))
+        self.tail = []
+
+    def read(self, cursor: Cursor) -> tuple[Excerpt, list[Record]]:
+        """Return what follows a cursor, or the start of the journal if the cursor belongs to another one."""
+        manifest = self.manifest
+        size = len(self)
+        is_valid = 0 < cursor.count <= size and manifest.find_writer(cursor.count - 1) == cursor.writer
+        first = cursor.count if is_valid else 0
+        start = 0
+        for segment in manifest.segments:
+            end = start + segment.count
+            if first < end:
+                archives = tuple(item.parts[0].cid for item in manifest.archives if start <= item.record < end)
+                excerpt = self._describe(end, size)
+                return replace(excerpt, segment=segment.blob, skipped=first - start, archives=archives), []
+            start = end
+        kept = {archive.parts[0].cid for archive in manifest.archives if archive.record >= start}
+        return self._describe(size, size), select_intact(self.tail[first - start :], kept)
+
+    def _describe(self, count: int, size: int) -> Excerpt:
+        manifest = self.manifest
+        cursor = Cursor(count, manifest.find_writer(count - 1))
+        return Excerpt(cursor, count == size, manifest.total, manifest.done, manifest.failed, tuple(manifest.notices))
+
+
+def select_intact(records: Sequence[Record], archives: Container[str]) -> list[Record]:
+    return [record for record in records if not record.row.parts or record.row.parts[0].blob in archives]
+
+
+def _list_succeeded(records: Sequence[Record]) -> tuple[Span, ...]:
+    return tuple(build_spans(row.position for row, _ in records if not row.is_repeated and not row.parts))
+
+
+def _iter_archives(rows: Sequence[Row], record: int) -> Iterator[Archive]:
+    """The rows of a group are adjacent, and only the first has its files."""
+    starts = [number for number, row in enumerate(rows) if row.has_archived_files]
+    for start, end in zip(starts, [*starts[1:], len(rows)], strict=False):
+        parts, sharing = next(groupby(rows[start:end], key=lambda row: row.parts))
+        positions = [row.position for row in sharing]
+        blobs = tuple(Blob(*part) for part in parts)
+        yield Archive(blobs, Span(min(positions), max(positions) + 1), rows[start].is_repeated, record + start)
+
+
+def _describe_failure(row: Row) -> FailedItem:
+    error = row.error.encode(errors="replace").decode()
+    return FailedItem(row.position, json.dumps(row.masked_item)[:TEXT_CHARS_MAX], error[:TEXT_CHARS_MAX])

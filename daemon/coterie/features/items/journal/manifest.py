@@ -1,0 +1,130 @@
+"""Names the blobs of a journal, and says which items each of them holds."""
+
+import io
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated, Final, Literal
+from zipfile import BadZipFile, ZipFile
+
+from pydantic import Field, TypeAdapter, ValidationError
+
+from coterie.cluster.repair.local_files import BlobCid
+from coterie.features.items.plan import ITEMS_MAX
+from coterie.formats.map_progress import FailedItem
+from coterie_protocols.errors import BadMessage
+
+MANIFEST_MEMBER: Final = "manifest.json"
+MANIFEST_BYTES_MAX: Final = 256 * 1024**2
+_Position = Annotated[int, Field(ge=0, le=ITEMS_MAX)]
+
+
+@dataclass(frozen=True, slots=True)
+class Span:
+    """The positions from `start` up to, but excluding, `end`."""
+
+    start: _Position
+    end: _Position
+
+
+@dataclass(frozen=True, slots=True)
+class Blob:
+    cid: BlobCid
+    size: Annotated[int, Field(ge=0)]
+
+
+@dataclass(frozen=True, slots=True)
+class Segment:
+    """A blob with `count` records. `first` is the least position among those that have no archive."""
+
+    blob: Blob
+    count: Annotated[int, Field(ge=1)]
+    first: _Position | None
+    succeeded: tuple[Span, ...]
+    """The items that need no further try, apart from those that have an archive."""
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """The output of an item or a group that is too large for its records."""
+
+    parts: Annotated[tuple[Blob, ...], Field(min_length=1)]
+    items: Span
+    is_repeated: bool
+    record: Annotated[int, Field(ge=0)]
+    """The number of its first record in the journal."""
+
+
+@dataclass(frozen=True, slots=True)
+class Writer:
+    """The claim of the dispatcher that has committed the records from the number `start` on."""
+
+    claim: Annotated[str, Field(max_length=64)]
+    start: Annotated[int, Field(ge=0)]
+
+
+@dataclass(slots=True)
+class Manifest:
+    """`done`, `failed` and `failures` describe the results that count in the attempt `run_attempt` of the run."""
+
+    total: _Position
+    run_attempt: int
+    segments: list[Segment] = field(default_factory=list[Segment])
+    archives: list[Archive] = field(default_factory=list[Archive])
+    writers: list[Writer] = field(default_factory=list[Writer])
+    repeated: list[Span] = field(default_factory=list[Span])
+    """The items that this attempt has finished, but that a rerun would repeat."""
+    done: _Position = 0
+    failed: _Position = 0
+    failures: list[FailedItem] = field(default_factory=list[FailedItem])
+    notices: list[str] = field(default_factory=list[str])
+    """What the user has to know, such as which machines were set aside."""
+    version: Literal[1] = 1
+
+    def encode(self) -> bytes:
+        return _MANIFEST.dump_json(self)
+
+    def encode_artifact(self) -> bytes:
+        buffer = io.BytesIO()
+        with ZipFile(buffer, "w") as archive:
+            archive.writestr(MANIFEST_MEMBER, self.encode())
+        return buffer.getvalue()
+
+    def find_writer(self, record: int) -> str:
+        return next((writer.claim for writer in reversed(self.writers) if writer.start <= record), "")
+
+
+_MANIFEST: Final = TypeAdapter(Manifest)
+
+
+def decode_manifest_untrusted(data: bytes) -> Manifest:
+    try:
+        return _MANIFEST.validate_json(data)
+    except ValidationError:
+        raise BadMessage("the list's manifest is malformed, or from a newer release") from None
+
+
+def read_manifest_untrusted(path: Path) -> Manifest:
+    """Read the artifact of a manifest. Raise BadMessage."""
+    try:
+        with ZipFile(path) as archive, archive.open(MANIFEST_MEMBER) as member:
+            return decode_manifest_untrusted(member.read(MANIFEST_BYTES_MAX))
+    except (BadZipFile, KeyError) as error:
+        raise BadMessage(f"the list's manifest is malformed: {error}") from None
+
+
+def build_spans(positions: Iterable[int]) -> Iterator[Span]:
+    return merge_spans(Span(position, position + 1) for position in positions)
+
+
+def merge_spans(spans: Iterable[Span]) -> Iterator[Span]:
+    current: Span | None = None
+    for span in sorted(spans, key=lambda span: span.start):
+        if current is not None and span.start <= current.end:
+            current = Span(current.start, max(current.end, span.end))
+            continue
+        if current is not None:
+            yield current
+        current = span
+    if current is not None:
+        yield current

@@ -1,0 +1,80 @@
+"""Packs records into a zip file, and unpacks them again.
+
+A segment has the layout of a batch's files in release 0.6.0, so programs can still download it as such an artifact. Its
+rows are in the order of their commits, and its outputs in the order of the list.
+"""
+
+import io
+import json
+import zlib
+from collections.abc import Sequence
+from pathlib import Path
+from typing import IO, Final
+from zipfile import BadZipFile, ZipFile, ZipInfo
+
+from coterie.features.items.records import (
+    FAILED_STDOUT_MEMBER,
+    STDOUT_MEMBER,
+    Record,
+    Row,
+    decode_row_untrusted,
+    parse_json_untrusted,
+)
+from coterie.formats.file_archive import add_entry, add_member, iter_entries
+from coterie_protocols.errors import BadMessage
+
+ROWS_MEMBER: Final = "rows.json"
+SEGMENT_BYTES_MAX: Final = 1024**3
+"""Of its unpacked content. The dispatcher seals much less, but another member could claim any size."""
+
+
+def write_segment(file: IO[bytes], records: Sequence[Record]) -> None:
+    inline = sorted((record for record in records if not record.row.parts), key=lambda record: record.row.position)
+    with ZipFile(file, "w") as archive:
+        _add_bytes(archive, ROWS_MEMBER, json.dumps([record.row.to_json() for record in records]).encode())
+        for member in (STDOUT_MEMBER, FAILED_STDOUT_MEMBER):
+            outputs = (data[: row.stdout_size] for row, data in inline if row.stdout_member == member)
+            _add_bytes(archive, member, b"".join(outputs))
+        names: set[str] = set()
+        for row, data in inline:
+            start = row.stdout_size
+            for entry in row.files:
+                suffix = f".batch-{row.position + 1:03}" if entry.name in names else ""
+                if not (suffix and entry.is_directory):
+                    add_entry(archive, entry, io.BytesIO(data[start : start + entry.size]), suffix)
+                names.add(entry.name)
+                start += entry.size
+
+
+def _add_bytes(archive: ZipFile, name: str, data: bytes) -> None:
+    add_member(archive, ZipInfo(name), iter((data,)), len(data))
+
+
+def read_segment_untrusted(path: Path) -> list[Record]:
+    """Raise BadMessage or OSError."""
+    try:
+        with ZipFile(path) as archive:
+            if sum(info.file_size for info in archive.infolist()) > SEGMENT_BYTES_MAX:
+                raise BadMessage("a segment of results is too large")
+            return _read_records(archive)
+    except (BadZipFile, zlib.error, EOFError, KeyError, TypeError, NotImplementedError, RuntimeError) as error:
+        raise BadMessage(f"a segment of results is malformed: {error}") from None
+
+
+def _read_records(archive: ZipFile) -> list[Record]:
+    rows = list(map(decode_row_untrusted, parse_json_untrusted(archive.read(ROWS_MEMBER))))
+    outputs = {member: io.BytesIO(archive.read(member)) for member in (STDOUT_MEMBER, FAILED_STDOUT_MEMBER)}
+    files = (archive.read(info) for entry, info in iter_entries(archive) if not entry.is_directory)
+
+    def read_data(row: Row) -> bytes:
+        contents = (next(files, b"") for entry in row.files if not entry.is_directory)
+        data = b"".join((outputs[row.stdout_member].read(row.stdout_size), *contents))
+        if len(data) != row.inline_size:
+            raise BadMessage("a segment lacks the output of an item")
+        return data
+
+    records = list(map(Record, rows))
+    for number in sorted(range(len(rows)), key=lambda number: rows[number].position):
+        if not rows[number].parts:
+            records[number] = Record(rows[number], read_data(rows[number]))
+    return records

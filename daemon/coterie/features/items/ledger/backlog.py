@@ -1,0 +1,127 @@
+"""The items that wait for a lease. With groups, the first item of each stands for all of it."""
+
+import heapq
+from collections import deque
+from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from itertools import pairwise
+from math import inf
+from typing import Final
+
+from coterie.features.items.ledger.machines import Failure
+
+WAITING_MAX: Final = 10_000
+"""While this many items wait for a retry, no fresh ones start, so that a machine that fails quickly cannot fill memory."""
+
+
+@dataclass(slots=True)
+class Work:
+    """An item that has no result yet."""
+
+    position: int
+    failures: tuple[Failure, ...] = ()
+    is_suspect: bool = False
+    """Whether it has to run alone on its pilot."""
+
+
+@dataclass(slots=True)
+class _Span:
+    """The positions of one pack, without those at its start that are no longer fresh."""
+
+    start: int
+    end: int
+
+
+class Backlog:
+    """An item is *fresh* until its first lease, and costs one byte. If it comes back, it *waits*, and goes first.
+
+    Each machine works through one pack of input files at a time, so that it need not fetch the others.
+    """
+
+    def __init__(self, is_fresh: bytearray, pack_starts: Sequence[int]) -> None:
+        self._is_fresh = is_fresh
+        self._fresh_count = is_fresh.count(1)
+        bounds = sorted({0, len(is_fresh), *pack_starts})
+        self._unopened = deque(_Span(start, end) for start, end in pairwise(bounds))
+        self._opened: dict[str, _Span] = {}
+        """The pack that each machine has opened last, even if that machine has left."""
+        self._waiting: dict[int, Work] = {}
+        self._delayed: list[tuple[float, int]] = []
+        """A heap of the waiting items that are not due yet. It can have entries of items that were withdrawn."""
+        self._due: dict[frozenset[str], deque[int]] = {}
+        """The other waiting items, by the machines on which they have failed. It can have withdrawn ones too."""
+        self.suspects: dict[int, Work] = {}
+
+    def __len__(self) -> int:
+        return self._fresh_count + len(self._waiting) + len(self.suspects)
+
+    def __contains__(self, position: int) -> bool:
+        return bool(self._is_fresh[position]) or position in self._waiting or position in self.suspects
+
+    def put(self, work: Work, due_at: float) -> None:
+        if work.is_suspect:
+            self.suspects[work.position] = work
+        else:
+            self._waiting[work.position] = work
+            heapq.heappush(self._delayed, (due_at, work.position))
+
+    def withdraw(self, position: int, number: int) -> Work | None:
+        """Take an item for the try that a pilot says it has, unless the item is taken or has got beyond that try."""
+        if self._is_fresh[position]:
+            self._is_fresh[position] = 0
+            self._fresh_count -= 1
+            return Work(position)
+        work = self._waiting.get(position)
+        if work is None or len(work.failures) >= number:
+            return None
+        return self._waiting.pop(position)
+
+    def advance(self, now: float) -> None:
+        while self._delayed and self._delayed[0][0] <= now:
+            _, position = heapq.heappop(self._delayed)
+            if (work := self._waiting.get(position)) is not None:
+                failed_on = frozenset(failure.machine for failure in work.failures)
+                self._due.setdefault(failed_on, deque()).append(position)
+
+    def get_next_due(self) -> float:
+        return self._delayed[0][0] if self._delayed else inf
+
+    def take(self, machine: str, usable: AbstractSet[str]) -> Work | None:
+        """Return the next item for a machine, given all machines that could take one."""
+        return self._take_waiting(machine, usable) or self._take_fresh(machine)
+
+    def _take_waiting(self, machine: str, usable: AbstractSet[str]) -> Work | None:
+        """A machine gets an item that has failed on it only if that has failed on all others too."""
+        while True:
+            allowed = (failed_on for failed_on in self._due if machine not in failed_on or usable <= failed_on)
+            failed_on = next(allowed, None)
+            if failed_on is None:
+                return None
+            position = self._due[failed_on].popleft()
+            if not self._due[failed_on]:
+                del self._due[failed_on]
+            work = self._waiting.get(position)
+            if work is not None and failed_on == {failure.machine for failure in work.failures}:
+                return self._waiting.pop(position)
+
+    def _take_fresh(self, machine: str) -> Work | None:
+        if not self._fresh_count or len(self._waiting) >= WAITING_MAX:
+            return None
+        span = self._opened.get(machine)
+        while span is None or not self._trim(span):
+            span = self._opened[machine] = self._open_next()
+        self._is_fresh[span.start] = 0
+        self._fresh_count -= 1
+        return Work(span.start)
+
+    def _open_next(self) -> _Span:
+        if self._unopened:
+            return self._unopened.popleft()
+        return max(filter(self._trim, self._opened.values()), key=lambda span: span.end - span.start)
+
+    def _trim(self, span: _Span) -> bool:
+        """Move the start of a span to its first fresh item, and return whether it has one."""
+        first = self._is_fresh.find(1, span.start, span.end)
+        span.start = span.end if first < 0 else first
+        return first >= 0

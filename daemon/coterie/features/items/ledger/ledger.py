@@ -1,0 +1,392 @@
+"""Decides which lane runs which item, and which try is an item's result.
+
+A *lane* is a place for one running try on a pilot. It requests a lease, reports on it, and requests the next.
+
+Invariants, which `check_invariants` verifies:
+
+- Each item is in exactly one place: the backlog, a lease, the group of a lane, or it is finished.
+- A try counts only if the ledger has its lease. Once a pilot has left, its items are leased again, and any late report
+  is ignored. Each item is therefore accepted at most once.
+- A lease is granted only while fewer than `plan.jobs` exist, and with a rate, it has a single try.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from math import ceil, inf
+from typing import Final
+
+from coterie.features.items.ledger.backlog import Backlog, Work
+from coterie.features.items.ledger.group import Group
+from coterie.features.items.ledger.leases import Accepted, Lease, Step, Try, Verdict
+from coterie.features.items.ledger.machines import Failure, Machines
+from coterie.features.items.plan import Plan
+from coterie.formats.retry_delays import compute_retry_delay
+
+LEASE_S: Final = 0.2
+"""A lease has as many items as are expected to take this long, so that short ones need no round trip each."""
+LEASE_ITEMS_MAX: Final = 256
+LANES_PER_SLOT_MAX: Final = 128
+LATENESS_S_MAX: Final = 0.01
+"""How much of a start's delay the next start may make up for. Timers are late, so a high rate would not be reached."""
+_FORGOTTEN: Final = Failure("", -1)
+"""A failure that only an earlier dispatcher has seen."""
+
+
+@dataclass(slots=True)
+class _Held:
+    """A lease, with the items on which its pilot has not reported yet."""
+
+    lease: Lease
+    work: dict[int, Work]
+    granted_at: float
+
+
+@dataclass(slots=True)
+class _Pilot:
+    machine: str
+    slots: int = 0
+    is_ready: bool = False
+    """Whether its set-up has ended."""
+    requests: dict[int, int] = field(default_factory=dict[int, int])
+    """The number of each unanswered request, by lane."""
+    held: dict[int, _Held] = field(default_factory=dict[int, _Held])
+    """By request."""
+    groups: dict[int, Group] = field(default_factory=dict[int, Group])
+    """By lane."""
+    lease_size: int = 1
+    is_exclusive: bool = False
+    """Whether what it was given last has to run alone."""
+
+    @property
+    def load(self) -> float:
+        return len(self.held) / max(1, self.slots)
+
+    def iter_work(self) -> Iterator[Work]:
+        """Yield what goes back to the backlog if the pilot leaves."""
+        for group in self.groups.values():
+            yield group.head
+        for held in self.held.values():
+            if held.lease.step is Step.SEPARATE:
+                yield from held.work.values()
+
+
+class Ledger:
+    """Pilots are identified by their claims. `is_finished` has a 1 for each item that an earlier dispatcher accepted."""
+
+    def __init__(self, plan: Plan, is_finished: bytes, failed_count: int = 0, starts_at: float = -inf) -> None:
+        self._plan = plan
+        self._group_size = plan.batch_size if plan.is_grouped else 1
+        self._is_finished = bytearray(is_finished)
+        self._unfinished_count = is_finished.count(0)
+        is_fresh = bytearray(plan.total)
+        is_fresh[:: self._group_size] = is_finished[:: self._group_size].translate(b"\1\0" + bytes(254))
+        self._backlog = Backlog(is_fresh, plan.pack_starts)
+        self._pilots: dict[str, _Pilot] = {}
+        self._expected: Mapping[str, int] = {}
+        self._lease_count = 0
+        self._next_start_at = starts_at
+        self._last_start: _Held | None = None
+        self._isolating: str | None = None
+        """The pilot that gets no other items, so that it becomes idle for the suspects."""
+        self._killers: set[int] = set()
+        """The items of unfinished groups that have used up their tries by killing a pilot."""
+        self.machines = Machines()
+        self.failed_count = failed_count
+
+    @property
+    def is_complete(self) -> bool:
+        return not self._unfinished_count
+
+    @property
+    def has_too_many_failures(self) -> bool:
+        return self._plan.failures_max is not None and self.failed_count > self._plan.failures_max
+
+    @property
+    def lanes_per_slot(self) -> int:
+        """How many tries must share each slot to reach `plan.jobs`. The first pilot must not take those of the others."""
+        ready = [pilot for pilot in self._pilots.values() if pilot.is_ready]
+        machines = {pilot.machine for pilot in ready}
+        coming = sum(slots for machine, slots in self._expected.items() if machine not in machines)
+        slots = max(1, self._plan.reservations, coming + sum(pilot.slots for pilot in ready))
+        return min(LANES_PER_SLOT_MAX, max(1, ceil(self._plan.jobs / slots)))
+
+    # -- pilots -------------------------------------------------------------------------------------------------------
+
+    def expect(self, slots: Mapping[str, int]) -> None:
+        """Record the machines that have a pilot or are about to, with the slots that they will offer."""
+        self._expected = slots
+
+    def join(self, claim: str, machine: str, leases: Iterable[Lease], now: float) -> None:
+        """Add a pilot with the leases that it still has, from this dispatcher or an earlier one. Groups start again."""
+        self.leave(claim)
+        pilot = self._pilots[claim] = _Pilot(machine)
+        for lease in leases:
+            if not self._plan.is_grouped and lease.step is Step.SEPARATE and lease.request not in pilot.held:
+                self._hold(pilot, lease, filter(None, map(self._withdraw, lease.tries)), now)
+
+    def _withdraw(self, attempt: Try) -> Work | None:
+        if not 0 <= attempt.position < self._plan.total or not 1 <= attempt.number <= self._plan.retries + 1:
+            return None
+        work = self._backlog.withdraw(attempt.position, attempt.number)
+        if work is not None:
+            work.failures += (_FORGOTTEN,) * (attempt.number - 1 - len(work.failures))
+        return work
+
+    def leave(self, claim: str) -> None:
+        pilot = self._pilots.pop(claim, None)
+        if pilot is None:
+            return
+        self._lease_count -= len(pilot.held)
+        for work in pilot.iter_work():
+            self._backlog.put(work, -inf)
+
+    def disconnect(self, claim: str) -> None:
+        """Give a pilot nothing new. It keeps its leases until it joins again or leaves."""
+        pilot = self._pilots[claim]
+        pilot.requests.clear()
+        pilot.slots = 0
+        pilot.is_ready = True
+
+    def offer(self, claim: str, slots: int, *, is_ready: bool) -> None:
+        pilot = self._pilots[claim]
+        pilot.slots = slots
+        pilot.is_ready = is_ready
+
+    def request(self, claim: str, lane: int, request: int) -> None:
+        pilot = self._pilots[claim]
+        if request not in pilot.held:
+            pilot.requests[lane] = request
+
+    def is_waiting(self, claim: str, lane: int) -> bool:
+        return lane in self._pilots[claim].requests
+
+    # -- leases -------------------------------------------------------------------------------------------------------
+
+    def assign(self, now: float) -> list[tuple[str, Lease]]:
+        """Grant all leases that are possible now, each to the least busy pilot that can take one."""
+        self._backlog.advance(now)
+        usable = self.machines.select_usable(self._list_willing(), now)
+        self._choose_isolating(usable)
+        candidates = {claim: pilot for claim, pilot in self._pilots.items() if pilot.requests}
+        granted: list[tuple[str, Lease]] = []
+        while candidates and self._may_grant(now):
+            claim = min(candidates, key=lambda claim: candidates[claim].load)
+            pilot = candidates[claim]
+            lease = self._continue_group(pilot, now) or self._start_work(claim, usable, now)
+            if lease is not None:
+                granted.append((claim, lease))
+            if lease is None or not pilot.requests:
+                del candidates[claim]
+        return granted
+
+    def find_deadline(self, now: float) -> float:
+        """Return when `assign` can next grant a lease although nothing else has happened."""
+        groups = (group for pilot in self._pilots.values() for group in pilot.groups.values())
+        times = [self._next_start_at, self._backlog.get_next_due(), *(group.due_at for group in groups)]
+        return min([self.machines.find_next_return(now), *(time for time in times if time > now)])
+
+    def _list_willing(self) -> set[str]:
+        """Return the machines that have slots for the list, or will after their set-up."""
+        pilots = self._pilots.values()
+        coming = self._expected.keys() - {pilot.machine for pilot in pilots if pilot.is_ready}
+        return coming | {pilot.machine for pilot in pilots if pilot.slots}
+
+    def _may_grant(self, now: float) -> bool:
+        is_full = 0 < self._plan.jobs <= self._lease_count
+        return not is_full and now >= self._next_start_at and not self.has_too_many_failures
+
+    def _choose_isolating(self, usable: set[str]) -> None:
+        able = [claim for claim, pilot in self._pilots.items() if pilot.slots and pilot.machine in usable]
+        if not self._backlog.suspects:
+            self._isolating = None
+        elif self._isolating not in able:
+            self._isolating = min(able, key=lambda claim: self._pilots[claim].load, default=None)
+
+    def _start_work(self, claim: str, usable: set[str], now: float) -> Lease | None:
+        pilot = self._pilots[claim]
+        lane = min(pilot.requests.keys() - pilot.groups.keys(), default=None)
+        if lane is None or pilot.machine not in usable:
+            return None
+        taken = self._take_work(claim, usable)
+        if not taken:
+            return None
+        if not self._plan.is_grouped:
+            return self._grant(pilot, lane, taken, Step.SEPARATE, now)
+        [head] = taken
+        positions = range(head.position, min(head.position + self._group_size, self._plan.total))
+        pilot.groups[lane] = Group(head, deque(map(Work, positions)))
+        return self._continue_group(pilot, now)
+
+    def _take_work(self, claim: str, usable: set[str]) -> list[Work]:
+        pilot = self._pilots[claim]
+        suspects = self._backlog.suspects
+        takes_suspect = claim == self._isolating and bool(suspects)
+        if (pilot.held or pilot.groups) and (pilot.is_exclusive or takes_suspect):
+            return []
+        pilot.is_exclusive = takes_suspect
+        if takes_suspect:
+            return [suspects.pop(next(iter(suspects)))]
+        count = 1 if self._plan.is_grouped else self._size_lease(pilot)
+        taken: list[Work] = []
+        while len(taken) < count and (work := self._backlog.take(pilot.machine, usable)) is not None:
+            taken.append(work)
+        return taken
+
+    def _size_lease(self, pilot: _Pilot) -> int:
+        if self._plan.rate:
+            return 1
+        size = min(pilot.lease_size, self._plan.batch_size or LEASE_ITEMS_MAX)
+        if self._plan.is_grouped:
+            return size
+        return max(1, min(size, len(self._backlog) // (self._lease_count + 1)))  # so that all lanes end together
+
+    def _continue_group(self, pilot: _Pilot, now: float) -> Lease | None:
+        busy = {held.lease.lane for held in pilot.held.values()} if pilot.groups else set[int]()
+        for lane, group in pilot.groups.items():
+            if lane in pilot.requests and lane not in busy and group.due_at <= now:
+                count = min(len(group.pending), self._size_lease(pilot))
+                taken = [group.pending.popleft() for _ in range(count)]
+                step = Step.CONTINUE_GROUP if group.has_started else Step.OPEN_GROUP
+                return self._grant(pilot, lane, taken, step if taken else Step.CLOSE_GROUP, now)
+        return None
+
+    def _grant(self, pilot: _Pilot, lane: int, taken: list[Work], step: Step, now: float) -> Lease:
+        tries = tuple(map(self._build_try, taken))
+        is_near_end = step in (Step.SEPARATE, Step.CLOSE_GROUP) and len(self._backlog) <= self._lease_count
+        lease = Lease(pilot.requests.pop(lane), lane, tries, step, is_near_end)
+        held = self._hold(pilot, lease, taken, now)
+        if self._plan.rate and tries:
+            self._next_start_at = max(self._next_start_at, now - LATENESS_S_MAX) + 1 / self._plan.rate
+            self._last_start = held
+        return lease
+
+    def _build_try(self, work: Work) -> Try:
+        is_skipped = work.position in self._killers
+        number = self._plan.retries + 1 if is_skipped else len(work.failures) + 1
+        return Try(work.position, number, number > self._plan.retries, is_skipped)
+
+    def _hold(self, pilot: _Pilot, lease: Lease, taken: Iterable[Work], now: float) -> _Held:
+        held = pilot.held[lease.request] = _Held(lease, {work.position: work for work in taken}, now)
+        self._lease_count += 1
+        return held
+
+    # -- reports ------------------------------------------------------------------------------------------------------
+
+    def list_possible_results(
+        self, claim: str, request: int, verdicts: Mapping[int, Verdict], closes_group: bool
+    ) -> set[int]:
+        """Return the items that a report on a lease would finish, and whose records it must therefore have."""
+        pilot = self._pilots[claim]
+        held = pilot.held.get(request)
+        if held is None or held.lease.step in (Step.OPEN_GROUP, Step.CONTINUE_GROUP):
+            return set()
+        if held.lease.step is Step.CLOSE_GROUP:
+            return set(pilot.groups[held.lease.lane].tries if closes_group else ())
+        return {
+            position
+            for position, work in held.work.items()
+            if verdicts.get(position) is Verdict.SUCCEEDED
+            or (verdicts.get(position) in (Verdict.FAILED, Verdict.KILLED) and self._build_try(work).is_last)
+        }
+
+    def report(
+        self, claim: str, request: int, verdicts: Mapping[int, Verdict], running: int | None, now: float
+    ) -> list[Accepted]:
+        """Apply the verdicts on tries of a lease, by position, and return the items that thereby have their results.
+
+        The lease ends unless it has the item that is still `running`. All its other items were not started.
+        """
+        pilot = self._pilots[claim]
+        held = pilot.held.get(request)
+        if held is None:
+            return []
+        ended = [(held.work.pop(position), verdicts[position]) for position in list(held.work) if position in verdicts]
+        unstarted = [held.work.pop(position) for position in list(held.work) if position != running]
+        if not held.work:
+            del pilot.held[request]
+            self._lease_count -= 1
+        if ended or held.work:
+            self._resize_leases(pilot, len(ended), now - held.granted_at)
+        elif held is self._last_start and unstarted:
+            self._next_start_at = now  # its start is unused, and no later one has been granted
+        if held.lease.step is not Step.SEPARATE:
+            return self._report_on_group(pilot, held, ended, unstarted, now)
+        for work in unstarted:
+            self._backlog.put(work, -inf)
+        results = (self._judge(pilot, work, verdict, now) for work, verdict in ended)
+        return [result for result in results if result is not None]
+
+    def _resize_leases(self, pilot: _Pilot, count: int, took_s: float) -> None:
+        """Grow gradually, because the first items can be much shorter than the rest."""
+        expected = count * LEASE_S / max(took_s, 1e-6)
+        pilot.lease_size = max(1, min(round(expected), 4 * pilot.lease_size, LEASE_ITEMS_MAX))
+
+    def _judge(self, pilot: _Pilot, work: Work, verdict: Verdict, now: float) -> Accepted | None:
+        work.is_suspect = verdict is Verdict.KILLED_WITH_OTHERS
+        if work.is_suspect:
+            self._backlog.put(work, now)
+            return None
+        tries = len(work.failures) + 1
+        if verdict is Verdict.SUCCEEDED:
+            self.machines.record_success(pilot.machine, work.failures, now)
+        elif tries <= self._plan.retries:
+            work.failures += (self.machines.record_failure(pilot.machine),)
+            self._backlog.put(work, now + compute_retry_delay(tries))
+            return None
+        else:
+            self.failed_count += 1
+        return self._finish(Accepted(work.position, tries, is_repeated=verdict is not Verdict.SUCCEEDED))
+
+    def _report_on_group(
+        self, pilot: _Pilot, held: _Held, ended: list[tuple[Work, Verdict]], unstarted: list[Work], now: float
+    ) -> list[Accepted]:
+        group = pilot.groups[held.lease.lane]
+        group.pending.extendleft(reversed(unstarted))
+        for work, verdict in reversed(ended):
+            group.has_started = True
+            tries = self._build_try(work).number
+            if verdict is Verdict.KILLED:  # its pilot is about to leave, and the next one must get further
+                self._killers.add(work.position)
+            group.head.is_suspect |= verdict is Verdict.KILLED_WITH_OTHERS
+            if verdict is Verdict.SUCCEEDED or (verdict is Verdict.FAILED and tries > self._plan.retries):
+                group.tries[work.position] = tries
+                continue
+            if verdict is Verdict.FAILED:
+                work.failures += (self.machines.record_failure(pilot.machine),)
+                group.due_at = now + compute_retry_delay(tries)
+            group.pending.appendleft(work)
+        if not group.has_started and not held.work:  # another lane may be able to start it
+            self._backlog.put(pilot.groups.pop(held.lease.lane).head, -inf)
+        return []
+
+    def close_group(self, claim: str, request: int, failed_count: int) -> list[Accepted]:
+        """End a lease whose lane has returned the records of its group. Items can fail only now, for their files."""
+        pilot = self._pilots[claim]
+        held = pilot.held.get(request)
+        if held is None or held.lease.step is not Step.CLOSE_GROUP:
+            return []
+        del pilot.held[request]
+        self._lease_count -= 1
+        group = pilot.groups.pop(held.lease.lane)
+        self.failed_count += failed_count
+        # A rerun repeats all items if one has failed, because the others may have added to the same files.
+        results = (Accepted(position, tries, failed_count > 0) for position, tries in sorted(group.tries.items()))
+        return list(map(self._finish, results))
+
+    def _finish(self, result: Accepted) -> Accepted:
+        assert not self._is_finished[result.position], "an item has only one result"
+        self._is_finished[result.position] = 1
+        self._unfinished_count -= 1
+        self._killers.discard(result.position)
+        return result
+
+    def check_invariants(self) -> None:
+        """Raise AssertionError. This takes linear time, and is meant for tests."""
+        taken = [work.position for pilot in self._pilots.values() for work in pilot.iter_work()]
+        for position in range(self._plan.total):
+            head = position - position % self._group_size
+            places = self._is_finished[position] + (head in self._backlog) + taken.count(head)
+            assert places == 1, f"item {position} is in {places} places"
+        assert self._lease_count == sum(len(pilot.held) for pilot in self._pilots.values())
+        assert self._unfinished_count == self._is_finished.count(0)

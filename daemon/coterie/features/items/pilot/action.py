@@ -1,0 +1,66 @@
+"""The step `coterie/pilot`, which runs items until the core stops its job."""
+
+import json
+import sys
+from contextlib import closing
+from functools import partial
+
+import trio
+
+from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_required_input
+from coterie.actions.runner.built_in.job_socket import listen_to_job
+from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.actions.sandbox.isolation.job_processes import CannotStart, JobCommand, LimitExceeded, SupervisorLost
+from coterie.actions.sandbox.output_reader import OutputListener
+from coterie.features.items.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE
+from coterie.features.items.pilot.executor import CannotStartItems
+from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
+from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
+from coterie.features.items.roles import find_dispatcher
+from coterie_protocols.names import PILOT_ACTION
+from coterie_protocols.workflow.authority.job_authority import get_planned_authority
+
+
+async def run_pilot_step(
+    services: PilotServices, *, memory: int, part_bytes: int, call: ActionCall, job: RunningJob
+) -> None:
+    """`memory` is the limit of each try. Raise ActionFailed, or UserError to release the claim."""
+    assignment = _find_assignment(services, call, job)
+    call.trace.block("it is the pilot of a list")
+    module = get_required_input(call, "executor")
+    async with listen_to_job(call, SOCKET_VARIABLE, {}) as listener, trio.open_nursery() as nursery:
+        settings = {"exchange": call.exchange.get_path(""), "part_bytes": part_bytes, "memory": memory}
+        variables = {**call.variables, **call.env, SETTINGS_VARIABLE: json.dumps(settings)}
+        command = JobCommand((sys.executable, "-P", "-m", module, "executor"), variables, call.source_dir)
+        store = partial(services.run_blobs.store, run=assignment.run.id, account=assignment.account)
+        with closing(SandboxedExecutor(call, listener, store)) as executor:
+            nursery.start_soon(_run_process, call, command, executor)
+            departure = await Pilot(services, assignment, executor, executor.mask).run()
+        nursery.cancel_scope.cancel()
+    if isinstance(departure, CannotStartItems):
+        call.outputs["problem"] = str(departure)
+        raise ActionFailed(str(departure))
+    raise departure
+
+
+def _find_assignment(services: PilotServices, call: ActionCall, job: RunningJob) -> Assignment:
+    node = services.run_blobs.node
+    attempt = job.attempt
+    run = node.runs.get(attempt.run)
+    dispatcher = None if run is None else find_dispatcher(run, attempt.claimed_task)
+    if run is None or dispatcher is None or not get_planned_authority(call.submission).is_trusted:
+        raise ActionFailed(f"{PILOT_ACTION} is only for the jobs that `coterie exec` generates")
+    owner = node.runs.get_owners(run)[-1]
+    return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher, None if owner == node.me else owner)
+
+
+async def _run_process(call: ActionCall, command: JobCommand, executor: SandboxedExecutor) -> None:
+    """Its output goes to the log as it is, so nothing that an item prints is a workflow command."""
+    try:
+        ended = await call.processes.run(command, OutputListener(call.write, split_policy=call.masker))
+    except LimitExceeded as error:
+        executor.record_exit(str(error).replace("The job", "it").replace("to `runs-on`", "with --on"))
+    except (CannotStart, SupervisorLost) as error:
+        executor.record_exit(str(error))
+    else:
+        executor.record_exit(f"the program that runs the items has ended: {ended}")

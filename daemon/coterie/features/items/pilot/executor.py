@@ -1,0 +1,29 @@
+"""The interface between a pilot and whatever runs its items."""
+
+from typing import Protocol
+
+from coterie.features.items.pilot.reports import Progress, Reports
+
+
+class CannotStartItems(Exception):
+    """This machine cannot run any item, for example because it lacks the program. The message is for the user."""
+
+
+class ExecutorKilled(Exception):
+    """All processes of the job have ended, as at one of its limits. The message is for the user."""
+
+
+class Executor(Protocol):
+    async def set_up(self) -> None:
+        """Raise CannotStartItems."""
+        ...
+
+    async def run_lease(self, progress: Progress, reports: Reports, *, stops_at_failure: bool) -> None:
+        """Run some or all tries of a lease in its lane, in order, and add their verdicts and records to `progress`.
+
+        If a try takes long, report the earlier ones and give the later ones back. A record that has an archive must be
+        the last, because its report has to wait for a copy.
+
+        Raise CannotStartItems, ExecutorKilled, or UserError if the items should go elsewhere.
+        """
+        ...

@@ -1,0 +1,101 @@
+"""What a pilot has to tell a dispatcher again if its stream breaks, or if the dispatcher is replaced."""
+
+from collections import deque
+from dataclasses import dataclass, field, replace
+
+from coterie.features.items.ledger.leases import Lease, Step, Verdict
+from coterie.features.items.messages import Notice, Outbox, Report, Request
+from coterie.features.items.records import Record
+
+
+@dataclass(slots=True)
+class Progress:
+    """A lease, and what its lane has produced since the last report on it."""
+
+    lease: Lease
+    lines: list[bytes]
+    """The items of its tries, as the list has them."""
+    unreported: set[int]
+    """The positions that the ledger still counts as this lane's."""
+    verdicts: dict[int, Verdict] = field(default_factory=dict[int, Verdict])
+    records: list[Record] = field(default_factory=list[Record])
+
+
+@dataclass(frozen=True, slots=True)
+class _Sent:
+    lease: Lease
+    report: Report
+    data: bytes
+
+
+class Reports:
+    """Messages go to `outbox`. While there is no stream, nobody reads it, and `replay` then fills a new one."""
+
+    def __init__(self) -> None:
+        self.outbox = Outbox()
+        self.requests: dict[int, Request] = {}
+        """The unanswered ones, by their numbers."""
+        self.active: dict[int, Progress] = {}
+        """The leases whose last report is still to come, by request."""
+        self._uncommitted = deque[_Sent]()
+        self._notices: dict[str, Notice] = {}
+        self._serial = 0
+
+    @property
+    def is_settled(self) -> bool:
+        return not self.active and not self._uncommitted
+
+    def request(self, lane: int) -> int:
+        self._serial += 1
+        self.requests[self._serial] = Request(lane, self._serial)
+        self.outbox.put(self.requests[self._serial])
+        return self._serial
+
+    def begin(self, lease: Lease, lines: list[bytes]) -> Progress:
+        del self.requests[lease.request]
+        progress = self.active[lease.request] = Progress(lease, lines, {attempt.position for attempt in lease.tries})
+        return progress
+
+    def report(self, progress: Progress, running: int | None = None) -> None:
+        """Give back all tries that have no verdict, except the one that is `running`."""
+        lease = progress.lease
+        self._serial += 1
+        closes_group = lease.step is Step.CLOSE_GROUP and bool(progress.records)
+        report = Report(self._serial, lease.request, progress.verdicts, running, closes_group)
+        data = b"".join(record.encode() for record in progress.records)
+        self._uncommitted.append(_Sent(lease, report, data))
+        self.outbox.put(report, data)
+        progress.verdicts = {}
+        progress.records = []
+        progress.unreported &= {running}
+        if running is None:
+            del self.active[lease.request]
+
+    def notify(self, notice: Notice) -> None:
+        if self._notices.setdefault(notice.topic, notice) is notice:
+            self.outbox.put(notice)
+
+    def confirm(self, serial: int) -> None:
+        while self._uncommitted and self._uncommitted[0].report.serial <= serial:
+            self._uncommitted.popleft()
+
+    def list_leases(self) -> tuple[Lease, ...]:
+        """Return the leases that a dispatcher needs to make sense of the replay, without what was given back."""
+        leases = {request: progress.lease for request, progress in self.active.items()}
+        positions = {request: set(progress.unreported) for request, progress in self.active.items()}
+        for sent in self._uncommitted:
+            leases[sent.lease.request] = sent.lease
+            positions.setdefault(sent.lease.request, set()).update(sent.report.verdicts)
+        return tuple(
+            replace(lease, tries=tuple(attempt for attempt in lease.tries if attempt.position in positions[request]))
+            for request, lease in leases.items()
+        )
+
+    def replay(self) -> None:
+        self.outbox = Outbox()
+        for notice in self._notices.values():
+            self.outbox.put(notice)
+        for sent in self._uncommitted:
+            self.outbox.put(sent.report, sent.data)
+        for request in self.requests.values():
+            self.outbox.put(request)

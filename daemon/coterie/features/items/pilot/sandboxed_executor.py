@@ -1,0 +1,240 @@
+"""Talks to the executor process in a job's sandbox. Nothing that it sends is trusted, and its texts are masked here."""
+
+import re
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from coterie.actions.runner.built_in.action import ActionCall
+from coterie.actions.runner.files.exchange import UnexpectedFile
+from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecutor, ToExecutor
+from coterie.features.items.ledger.leases import Verdict
+from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
+from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled
+from coterie.features.items.pilot.reports import Progress, Reports
+from coterie.features.items.plan import Item, Piece, name_pack
+from coterie.features.items.records import (
+    Part,
+    Record,
+    Row,
+    decode_record_untrusted,
+    decode_row_untrusted,
+    encode_frame,
+    parse_json_untrusted,
+)
+from coterie.formats.file_archive import CHUNK_BYTES
+from coterie.system.disk import mark_used
+from coterie_protocols.errors import BadMessage, TryLater, UserError
+from coterie_protocols.names import Cid
+
+ERROR_CHARS_MAX: Final = 1000
+TOPICS_MAX: Final = 16
+LEASE_BYTES_MAX: Final = 64 * INLINE_BYTES_MAX
+EXIT_WAIT_S_MAX: Final = 15.0
+"""How long a lane whose socket has closed waits to learn why."""
+_PART_NAME: Final = re.compile(r"results-[0-9a-f]{32}")
+_MALFORMED: Final = (BadMessage, KeyError, TypeError, ValueError, UnexpectedFile)
+
+
+@dataclass(frozen=True, slots=True)
+class _Connection:
+    stream: trio.SocketStream
+    reader: FrameReader
+
+    async def receive(self) -> tuple[dict[str, Any], bytes]:
+        text, data = await self.reader.receive()
+        value = parse_json_untrusted(text)
+        if not isinstance(value, dict):
+            raise BadMessage("a frame is not an object")
+        return value, data
+
+
+@dataclass(slots=True)
+class _Archive:
+    parts: list[Part] = field(default_factory=list[Part])
+    problem: str = ""
+    """Why it could not be stored."""
+
+
+class SandboxedExecutor:
+    """Implements `Executor`. `store` adds a file to the blobs of the run. The owner calls `record_exit` and `close`."""
+
+    def __init__(self, call: ActionCall, listener: trio.SocketListener, store: Callable[[Path], Awaitable[Cid]]) -> None:
+        self._call = call
+        self._listener = listener
+        self._store = store
+        self._control: _Connection | None = None
+        self._lanes: dict[int, _Connection] = {}
+        self._accepting = trio.Lock()
+        self._packs: dict[int, Path] = {}
+        self._topics: set[str] = set()
+        self._has_exited = trio.Event()
+        self._exit_reason = "the program that runs the items has closed its socket"
+
+    def record_exit(self, reason: str) -> None:
+        self._exit_reason = reason
+        self._has_exited.set()
+        self._listener.socket.close()
+
+    def close(self) -> None:
+        for connection in filter(None, (self._control, *self._lanes.values())):
+            connection.stream.socket.close()
+
+    def mask(self, text: str, chars_max: int = ERROR_CHARS_MAX) -> str:
+        """Masking comes first, because a part of a secret would not be recognized."""
+        return self._call.masker.mask(text.encode(errors="replace").decode())[:chars_max]
+
+    async def set_up(self) -> None:
+        try:
+            self._control = await self._accept()
+            frame, _ = await self._control.receive()
+            if frame["type"] != FromExecutor.READY:
+                raise CannotStartItems(self.mask(str(frame["reason"])))
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            raise CannotStartItems(await self._wait_for_exit()) from None
+        except _MALFORMED as error:
+            raise CannotStartItems(_describe_malformed(error)) from None
+
+    async def _accept(self) -> _Connection:
+        stream = await self._listener.accept()
+        return _Connection(stream, FrameReader(stream))
+
+    async def _wait_for_exit(self) -> str:
+        with trio.move_on_after(EXIT_WAIT_S_MAX):
+            await self._has_exited.wait()
+        return self._exit_reason
+
+    async def run_lease(self, progress: Progress, reports: Reports, *, stops_at_failure: bool) -> None:
+        try:
+            pieces = list(_iter_pieces(progress.lines))
+            for pack in {piece.pack for piece in pieces}:
+                await self._fetch_pack(pack)
+            lane = await self._open_lane(progress.lease.lane)
+            request = {"type": ToExecutor.LEASE, "stops_at_failure": stops_at_failure, **_describe_lease(progress)}
+            await lane.stream.send_all(encode_frame(request, b"".join(progress.lines)))
+            for piece in pieces:
+                await self._send_piece(lane, piece)
+            await self._receive_results(lane, progress, reports)
+        except (trio.BrokenResourceError, trio.ClosedResourceError):
+            raise ExecutorKilled(await self._wait_for_exit()) from None
+        except _MALFORMED as error:
+            raise CannotStartItems(_describe_malformed(error)) from None
+
+    async def _open_lane(self, number: int) -> _Connection:
+        assert self._control is not None, "leases follow the set-up"
+        if number not in self._lanes:
+            async with self._accepting:
+                await self._control.stream.send_all(encode_frame({"type": ToExecutor.OPEN_LANE, "lane": number}))
+                self._lanes[number] = await self._accept()
+        return self._lanes[number]
+
+    async def _fetch_pack(self, number: int) -> None:
+        """The store verifies a blob at each fetch, which would take too long for each of its many small files."""
+        if number in self._packs and self._packs[number].exists():
+            mark_used(self._packs[number])
+            return
+        artifacts = {artifact.name: artifact for artifact in self._call.store.list_artifacts()}
+        try:
+            self._packs[number] = await self._call.store.fetch(artifacts[name_pack(number)].blob)
+        except TryLater as error:
+            raise TryLater(f"an item's file is missing ({error.message}); its submitter must be online") from None
+
+    async def _send_piece(self, lane: _Connection, piece: Piece) -> None:
+        def read(offset: int, size: int) -> bytes:
+            with self._packs[piece.pack].open("rb") as file:
+                file.seek(offset)
+                return file.read(size)
+
+        end = piece.offset + piece.size
+        for offset in range(piece.offset, end, CHUNK_BYTES):
+            size = min(CHUNK_BYTES, end - offset)
+            data = await trio.to_thread.run_sync(read, offset, size)
+            if len(data) != size:
+                raise BadMessage("a pack lacks the file of an item")
+            await lane.stream.send_all(encode_frame({"type": ToExecutor.INPUT}, data))
+
+    async def _receive_results(self, lane: _Connection, progress: Progress, reports: Reports) -> None:
+        archive = _Archive()
+        size = 0
+        while True:
+            frame, data = await lane.receive()
+            size += len(data)
+            if size > LEASE_BYTES_MAX:
+                raise BadMessage("a lease has too much output")
+            match FromExecutor(frame["type"]):
+                case FromExecutor.ENDED:
+                    self._record_end(progress, frame, data, archive)
+                case FromExecutor.PART:
+                    await self._store_part(archive, frame["name"])
+                case FromExecutor.ARCHIVED:
+                    rows = (_attach(decode_row_untrusted(row), archive) for row in frame["rows"])
+                    progress.records += (Record(self._mask_row(row)) for row in rows)
+                case FromExecutor.SLOW if frame["position"] in progress.unreported and not archive.parts:
+                    reports.report(progress, running=frame["position"])
+                case FromExecutor.NOTICE:
+                    self._pass_notice(reports, self.mask(str(frame["topic"]), 64), str(frame["text"]))
+                case FromExecutor.UNABLE:
+                    raise CannotStartItems(self.mask(str(frame["reason"])))
+                case FromExecutor.DONE:
+                    return
+                case _:
+                    raise BadMessage(f"a frame of the type {frame['type']} is out of place")
+
+    def _record_end(self, progress: Progress, frame: dict[str, Any], data: bytes, archive: _Archive) -> None:
+        position = frame["position"]
+        if position not in progress.unreported:
+            raise BadMessage("an item was not leased")
+        has_failed = frame["has_failed"] or archive.problem
+        progress.verdicts[position] = Verdict.FAILED if has_failed else Verdict.SUCCEEDED
+        if frame["row"] is not None:
+            row, data = decode_record_untrusted(frame["row"], data)
+            if row.parts:
+                raise BadMessage("a row names a blob")
+            progress.records.append(Record(self._mask_row(row._replace(has_archived_files=False)), data))
+
+    def _mask_row(self, row: Row) -> Row:
+        if not row.error:
+            return row
+        return row._replace(error=self.mask(row.error), masked_item=self.mask(row.item))
+
+    async def _store_part(self, archive: _Archive, name: str) -> None:
+        if not _PART_NAME.fullmatch(name):  # a path could lead to the daemon's own files
+            raise BadMessage("a part has an invalid name")
+        with self._call.exchange.consume(name) as path:
+            try:
+                if not archive.problem:
+                    archive.parts.append(Part(await self._store(path), path.stat().st_size))
+            except UserError as error:
+                archive.problem = f"cannot store its output: {error.describe()}"
+
+    def _pass_notice(self, reports: Reports, topic: str, text: str) -> None:
+        if len(self._topics) < TOPICS_MAX:
+            self._topics.add(topic)
+            reports.notify(Notice(topic, self.mask(text, NOTICE_CHARS_MAX)))
+
+
+def _describe_lease(progress: Progress) -> dict[str, object]:
+    lease = progress.lease
+    tries = [{"position": item.position, "is_last": item.is_last, "is_skipped": item.is_skipped} for item in lease.tries]
+    return {"tries": tries, "step": lease.step, "is_near_end": lease.is_near_end}
+
+
+def _iter_pieces(lines: list[bytes]) -> Iterator[Piece]:
+    for line in lines:
+        file = Item.decode(line).file if line.startswith(b"[") else None
+        if file is not None and file.pieces is not None:
+            yield from file.pieces
+
+
+def _attach(row: Row, archive: _Archive) -> Row:
+    if archive.problem or not archive.parts:
+        error = archive.problem or "its output is missing"
+        return row._replace(error=error, stdout_size=0, stdout_offset=0, files=(), parts=(), has_archived_files=False)
+    return row._replace(files=(), parts=tuple(archive.parts))
+
+
+def _describe_malformed(error: Exception) -> str:
+    return f"the program that runs the items has sent something unexpected ({type(error).__name__})"

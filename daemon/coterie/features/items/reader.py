@@ -1,0 +1,210 @@
+"""Serves the committed results of a list to this machine's clients, from wherever they are."""
+
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, field
+from typing import Final, NamedTuple
+
+import structlog
+import trio
+
+from coterie.features.items.journal.journal import Cursor, Excerpt, Journal, select_intact
+from coterie.features.items.journal.manifest import Blob, Manifest
+from coterie.features.items.journal.segments import read_segment_untrusted
+from coterie.features.items.journal.stored import StoredJournals, list_workers
+from coterie.features.items.messages import LINK_FAILURES, Page, Read
+from coterie.features.items.plan import VERSION
+from coterie.features.items.records import Record, encode_frame
+from coterie.features.items.roles import find_live_claim
+from coterie.features.items.service import ItemsService
+from coterie_protocols.bounded_cache import BoundedCache
+from coterie_protocols.clock.job_files import Artifact
+from coterie_protocols.errors import BadMessage, TryLater, UserError
+from coterie_protocols.names import Cid, RunId
+from coterie_protocols.scheduling.runs.reruns import get_run_attempt
+from coterie_protocols.scheduling.runs.run import Run
+
+FOLLOW_S_MAX: Final = 2.0
+"""How long a following reader waits for news. It then gets an empty page."""
+ANSWER_S_MAX: Final = 20.0
+RETRY_S: Final = 0.25
+CACHED_JOURNALS_MAX: Final = 4
+SAVE_TTL_S: Final = 10.0
+"""How long a save that was found is read from memory. Finding it asks every member."""
+_EMPTY: Final = Excerpt(Cursor(), is_last=True, total=0, done=0, failed=0, notices=())
+
+log = structlog.get_logger(__name__)
+
+
+class _Found(NamedTuple):
+    excerpt: Excerpt
+    tail: bytes = b""
+    is_final: bool = False
+    """Whether the dispatcher has ended, so that nothing follows the last excerpt."""
+
+
+class _Cached(NamedTuple):
+    journal: Journal | None
+    expires_at: float
+
+
+@dataclass(slots=True)
+class ResultReader:
+    """The methods raise UserError."""
+
+    service: ItemsService
+    journals: StoredJournals
+    _cache: BoundedCache[str, _Cached] = field(default_factory=lambda: BoundedCache(CACHED_JOURNALS_MAX))
+
+    async def read(self, run: Run, task: str, cursor: Cursor, *, follows: bool) -> bytes:
+        """Return a frame that describes the page, and then the frames of its records."""
+        try:
+            found = await (self._follow if follows else self._read_once)(run, task, cursor)
+            if found is None:
+                return encode_frame({"version": VERSION, "is_empty": True})
+            excerpt = found.excerpt
+            frames = found.tail if excerpt.segment is None else await self._read_segment(run, excerpt.segment, excerpt)
+        except BadMessage as error:
+            raise UserError(f"the run's output is damaged: {error}", f"run it again: coterie rerun {run.id}") from None
+        header = {
+            "version": VERSION,
+            "is_empty": False,
+            "cursor": asdict(excerpt.cursor),
+            "is_last": excerpt.is_last,
+            "is_final": found.is_final,
+            "run_attempt": get_run_attempt(run),
+            **{name: getattr(excerpt, name) for name in ("total", "done", "failed", "notices")},
+        }
+        return encode_frame(header) + frames
+
+    async def _follow(self, run: Run, task: str, cursor: Cursor) -> _Found | None:
+        """Between two dispatchers, wait for the second, instead of searching for a save that it will continue."""
+        node = self.journals.node
+        deadline = trio.current_time() + FOLLOW_S_MAX
+        while not self._has_ended(run, task):
+            if trio.current_time() >= deadline:
+                return None
+            with node.changes.watch() as changes:
+                found = await self._ask_until_ended(run, task, cursor)
+                if found is not None:
+                    return found
+                with trio.move_on_after(RETRY_S):
+                    await changes.wait()
+        return await self._read_stored(run, task, cursor)
+
+    async def _ask_until_ended(self, run: Run, task: str, cursor: Cursor) -> _Found | None:
+        async def cancel_at_end(scope: trio.CancelScope) -> None:
+            with self.journals.node.changes.watch() as changes:
+                while not self._has_ended(run, task):
+                    await changes.wait()
+            scope.cancel()
+
+        found = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_at_end, nursery.cancel_scope)
+            found = await self._ask(run, task, cursor, follows=True)
+            nursery.cancel_scope.cancel()
+        return found
+
+    def _has_ended(self, run: Run, task: str) -> bool:
+        """A cancelled dispatcher has a status before it has stored its last results."""
+        node = self.journals.node
+        return node.runs.get_task(run, task).status is not None and find_live_claim(node, run, task) is None
+
+    async def _read_once(self, run: Run, task: str, cursor: Cursor) -> _Found:
+        return await self._ask(run, task, cursor, follows=False) or await self._read_stored(run, task, cursor)
+
+    async def _ask(self, run: Run, task: str, cursor: Cursor, *, follows: bool) -> _Found | None:
+        """Return None if no dispatcher answers."""
+        claim = find_live_claim(self.journals.node, run, task)
+        if claim is None:
+            return None
+        found = None
+        try:
+            with trio.fail_after(ANSWER_S_MAX):
+                async with self.service.connect(claim.author) as link:
+                    await link.send([(Read(run.id, claim.cid, cursor, follows), b"")])
+                    page, tail = await link.receive()
+                    if isinstance(page, Page):
+                        found = _Found(page.excerpt, tail)
+        except* LINK_FAILURES as errors:
+            log.debug("cannot read from a dispatcher", run=run.id, reason=repr(errors.exceptions[0]))
+        return found
+
+    async def _read_stored(self, run: Run, task: str, cursor: Cursor) -> _Found:
+        is_final = self._has_ended(run, task)
+        journal = await self._load(run, task)
+        excerpt, records = (_EMPTY, []) if journal is None else journal.read(cursor)
+        return _Found(excerpt, _encode(records), is_final=is_final)
+
+    async def _load(self, run: Run, task: str) -> Journal | None:
+        manifest = self.journals.find_manifest(run, task)
+        key = manifest.blob if manifest else f"{run.id} {self._has_ended(run, task)}"
+        cached = self._cache.get(key)
+        if cached is None or cached.expires_at < trio.current_time():
+            cached = await self._find_journal(run, task, manifest)
+            self._cache.put(key, cached)
+        return cached.journal
+
+    async def _find_journal(self, run: Run, task: str, manifest: Artifact | None) -> _Cached:
+        if manifest is not None:
+            try:
+                return _Cached(await self.journals.read_manifest(run, manifest), float("inf"))
+            except TryLater as error:
+                raise _explain_missing(run.id, error) from None
+        warnings: list[str] = []
+        journal = await self.journals.restore(run, task, self.journals.open_saves(run, task, Cid("")), warnings.append)
+        if warnings:
+            journal = journal or Journal(Manifest(0, get_run_attempt(run)))
+            journal.manifest.notices += warnings
+        return _Cached(journal, trio.current_time() + SAVE_TTL_S)
+
+    async def _read_segment(self, run: Run, segment: Blob, excerpt: Excerpt) -> bytes:
+        await self.fetch(run, segment.cid)
+        path = await self.journals.run_blobs.blobs.materialize(segment.cid)
+
+        def read() -> bytes:
+            return _encode(select_intact(read_segment_untrusted(path)[excerpt.skipped :], set(excerpt.archives)))
+
+        return await trio.to_thread.run_sync(read)
+
+    async def fetch(self, run: Run, blob: Cid) -> None:
+        try:
+            await self.journals.run_blobs.fetch(blob, run.id, list_workers(run))
+        except TryLater as error:
+            raise _explain_missing(run.id, error) from None
+
+    async def list_artifacts(self, run: Run, task: str) -> list[Artifact]:
+        """Present the blobs of a finished list as the files of batches, which programs for release 0.6.0 download."""
+        manifest = self.journals.find_manifest(run, task)
+        if manifest is None:
+            return []
+        try:
+            journal = await self._load(run, task)
+        except (TryLater, BadMessage):  # the download then says why, whereas an empty list would pass for no output
+            return [Artifact(_name_files(task, 1, 1), manifest.blob, manifest.size_bytes)]
+        assert journal is not None, "a manifest is a journal"
+        return list(_iter_artifacts(task, journal.manifest))
+
+
+def _encode(records: list[Record]) -> bytes:
+    return b"".join(record.encode() for record in records)
+
+
+def _explain_missing(run: RunId, error: TryLater) -> TryLater:
+    return TryLater(
+        f"some of the run's results are unavailable: {error.message}",
+        f"start the machines that have them, or run it again: coterie rerun {run}",
+    )
+
+
+def _iter_artifacts(task: str, manifest: Manifest) -> Iterator[Artifact]:
+    archives = [(archive.items.start, archive.parts) for archive in manifest.archives]
+    segments = [(segment.first, (segment.blob,)) for segment in manifest.segments if segment.first is not None]
+    for number, (_, parts) in enumerate(sorted([*archives, *segments], key=lambda entry: entry[0]), 1):
+        for part_number, part in enumerate(parts, 1):
+            yield Artifact(_name_files(task, number, part_number), part.cid, part.size)
+
+
+def _name_files(task: str, number: int, part: int) -> str:
+    name = f"{task}.batch-{number:03}.files"
+    return name if part == 1 else f"{name}.part-{part}"

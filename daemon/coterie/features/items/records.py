@@ -1,0 +1,141 @@
+"""The result of an item, and the frames in which it travels.
+
+Commands and executors import this module, so it depends only on the standard library.
+"""
+
+import json
+import struct
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from coterie.formats.file_archive import FileEntry
+from coterie_protocols.errors import BadMessage
+from coterie_protocols.names import Cid
+
+STDOUT_MEMBER: Final = "stdout/data"
+"""In an archive, the standard output of the items that have succeeded, in the order of the list."""
+FAILED_STDOUT_MEMBER: Final = "stdout/failed"
+FRAME_HEADER: Final = struct.Struct(">II")
+"""The sizes of a frame's two parts: a JSON value, and bytes."""
+FRAME_BYTES_MAX: Final = 256 * 1024**2
+
+
+class Part(NamedTuple):
+    """A blob with a whole archive, or with a part of one that exceeds the limit of a blob."""
+
+    blob: Cid
+    size: int
+
+
+class Row(NamedTuple):
+    """What is known about the last try of an item.
+
+    A small output follows the row: first `stdout_size` bytes of standard output, and then the contents of `files`.
+    Otherwise, it is in the zip archive `parts`, where the standard output starts at `stdout_offset`. The rows of a group
+    share an archive, whose files count as those of the row that `has_archived_files`.
+    """
+
+    position: int
+    """The item's index in the list."""
+    item: str
+    exit_code: int
+    error: str
+    """Empty if the item has succeeded. It can fail with the exit code 0, if its files cannot be returned."""
+    started_ms: int
+    duration_ms: int
+    stdout_size: int = 0
+    files: tuple[FileEntry, ...] = ()
+    parts: tuple[Part, ...] = ()
+    stdout_offset: int = 0
+    has_archived_files: bool = False
+    masked_item: str = ""
+    """If it has failed, the item as logs and run links may show it."""
+
+    # The dispatcher adds the rest.
+    machine: str = ""
+    tries: int = 1
+    run_attempt: int = 1
+    is_repeated: bool = False
+    """Whether a rerun repeats the item, because it or another one of its group has failed."""
+
+    @property
+    def stdout_member(self) -> str:
+        return FAILED_STDOUT_MEMBER if self.error else STDOUT_MEMBER
+
+    @property
+    def inline_size(self) -> int:
+        return 0 if self.parts else self.stdout_size + sum(entry.size for entry in self.files)
+
+    def to_json(self) -> list[Any]:
+        files = [(entry.name, entry.mode, entry.mtime_ns, entry.size) for entry in self.files]
+        return list(self._replace(files=files) if files else self)  # type: ignore[arg-type]
+
+
+_ROW_TYPES: Final = (int, str, int, str, int, int, int, list, list, int, bool, str, str, int, int, bool)
+_ENTRY_TYPES: Final = (str, int, int, int)
+_PART_TYPES: Final = (str, int)
+
+
+class Record(NamedTuple):
+    row: Row
+    data: bytes = b""
+
+    def encode(self) -> bytes:
+        return encode_frame(self.row.to_json(), self.data)
+
+
+def encode_frame(value: object, data: bytes = b"") -> bytes:
+    text = json.dumps(value).encode()
+    return b"".join((FRAME_HEADER.pack(len(text), len(data)), text, data))
+
+
+def parse_json_untrusted(text: bytes) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        raise BadMessage("a frame is not valid JSON") from None
+
+
+def iter_frames_untrusted(frames: bytes) -> Iterator[tuple[Any, bytes]]:
+    """Yield the value and the bytes of each frame. Raise BadMessage."""
+    start = 0
+    while start < len(frames):
+        if start + FRAME_HEADER.size > len(frames):
+            raise BadMessage("a frame is incomplete")
+        text_size, data_size = FRAME_HEADER.unpack_from(frames, start)
+        text_start = start + FRAME_HEADER.size
+        data_start = text_start + text_size
+        start = data_start + data_size
+        if start > len(frames):
+            raise BadMessage("a frame is incomplete")
+        yield parse_json_untrusted(frames[text_start:data_start]), frames[data_start:start]
+
+
+def iter_records_untrusted(frames: bytes) -> Iterator[Record]:
+    """Raise BadMessage."""
+    for value, data in iter_frames_untrusted(frames):
+        yield decode_record_untrusted(value, data)
+
+
+def decode_record_untrusted(value: Any, data: bytes) -> Record:
+    row = decode_row_untrusted(value)
+    if len(data) != row.inline_size:
+        raise BadMessage("an item's output does not have the size that its row states")
+    return Record(row, data)
+
+
+def decode_row_untrusted(value: Any) -> Row:
+    row = Row(*_require_types(value, _ROW_TYPES))
+    files = tuple(FileEntry(*_require_types(entry, _ENTRY_TYPES)) for entry in row.files)
+    parts = tuple(Part(*_require_types(part, _PART_TYPES)) for part in row.parts)
+    if min(row.position, row.stdout_size, row.stdout_offset, *(entry.size for entry in files)) < 0:
+        raise BadMessage("a row has a negative number")
+    if parts and files:
+        raise BadMessage("a row has both an archive and files of its own")
+    return row._replace(files=files, parts=parts)
+
+
+def _require_types(value: Any, types: tuple[type, ...]) -> list[Any]:
+    if not isinstance(value, list) or tuple(map(type, value)) != types:
+        raise BadMessage("a row is malformed")
+    return value
