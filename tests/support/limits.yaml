@@ -38,7 +38,8 @@ Distributed maps and `coterie exec`:
   coterie.features.exec.items:ITEMS_MAX: Items of `coterie exec`
   coterie.features.exec.items:LIST_BYTES_MAX: Size of the list of `--each`
   coterie.features.exec.items:ITEM_BYTES_MAX: Size of one item
-  coterie.features.exec.standard_input:STDIN_BYTES_MAX: Size of the input of `--stdin`
+  coterie.features.exec.artifact_parts:PARTS_MAX:
+    Parts of one command's output, and of its `--stdin`. Each has the size of the setting `blob_bytes_max`.
   coterie.features.state.command_step:OUTPUTS_MAX: Output directories of a command with `--state`
   coterie.system.stop_times:STATE_GRACE_S: Time that such a command has to exit after SIGTERM
   coterie.features.exec.job.capture:STOP_GRACE_S: The same without `--state`

@@ -71,10 +71,15 @@ def open_job_archives(temporary: Path) -> Archives:
     return Archives(lambda name: Path(ask_runner("fetch", name=name)), temporary / f"files-{secrets.token_hex(8)}")
 
 
+def choose_exchange_path() -> Path:
+    """Return a new path from which the runner can store an artifact."""
+    return Path(os.environ[EXCHANGE_VARIABLE], f"results-{secrets.token_hex(16)}")
+
+
 @contextmanager
 def create_artifact(name: str) -> Generator[ZipFile]:
     """Store what the block writes, and wait until another machine has a copy. Raise UserError or OSError."""
-    path = Path(os.environ[EXCHANGE_VARIABLE], f"results-{secrets.token_hex(16)}")
+    path = choose_exchange_path()
     with ZipFile(path, "x", ZIP_DEFLATED, compresslevel=1, strict_timestamps=False) as archive:
         yield archive
     ask_runner("store", name=name, file=path.name)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
 from coterie.client.calls.client import Client
+from coterie.features.exec.artifact_parts import fetch_whole
 from coterie.features.exec.invocation import STDOUT_MEMBER
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.standard_output import StandardOutput
@@ -56,7 +57,7 @@ class Delivery:
         return path
 
     def unpack(self, artifact: str, owner: int, write_stdout: Callable[[bytes], object]) -> None:
-        path = self.download(artifact)
+        path = fetch_whole(artifact, self.download)
         with ZipFile(path) as archive, archive.open(STDOUT_MEMBER) as data:
             self.files.extract(archive, owner)
             while chunk := data.read(CHUNK_BYTES):

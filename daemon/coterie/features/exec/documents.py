@@ -6,6 +6,17 @@ Do not edit: `make generate` writes this file from the views that the routes ret
 from typing import Literal, NotRequired, TypedDict
 
 
+class ExecLimitsDocument(TypedDict):
+    blob_bytes_max: int
+    schema: Literal["coterie.exec-limits/1"]
+
+
+class LiveOutputDocument(TypedDict):
+    source: str
+    data: str
+    schema: Literal["coterie.live-output/1"]
+
+
 class InputCopiesDocument(TypedDict):
     is_copied: bool
     need: NotRequired[str]

@@ -2,9 +2,10 @@
 
 from contextlib import aclosing
 from dataclasses import dataclass, replace
-from typing import Literal
+from functools import partial
+from typing import Annotated, Literal
 
-from fastapi import Request
+from fastapi import Query, Request
 
 from coterie.api.routes.blobs import BlobView
 from coterie.api.uploads import read_with_timeout
@@ -12,12 +13,13 @@ from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.exec.invocation import STEP, name_workflow_file
+from coterie.features.exec.live.service import OFFSET_MAX, STDOUT_SERVICE, LiveOutputService, LiveOutputView
 from coterie.features.host import FeatureHost
 from coterie.formats.humanize import format_binary_size
 from coterie.node.interface import Node
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.names import PeerId, RunId
+from coterie_protocols.names import ENGINE_ACTION, PeerId, RunId
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -48,9 +50,31 @@ class InputCopiesView:
     schema: Literal["coterie.input-copies/1"] = "coterie.input-copies/1"
 
 
+@dataclass(frozen=True, slots=True)
+class ExecLimitsView:
+    """The largest body that `/v1/exec/inputs` takes."""
+
+    blob_bytes_max: int
+    schema: Literal["coterie.exec-limits/1"] = "coterie.exec-limits/1"
+
+
 def install(host: FeatureHost) -> None:
     node = host.node
     routes = host.extensions.routes
+    live_output = LiveOutputService(node, host.streams)
+    host.streams.register(STDOUT_SERVICE, live_output.handle_stream)
+    actions = host.extensions.actions
+    actions[ENGINE_ACTION] = partial(live_output.run_step, actions[ENGINE_ACTION])
+
+    @routes.get("/v1/exec/limits", tags=["exec"])
+    async def get_exec_limits() -> ExecLimitsView:
+        """Return the size at which a client must cut an input into parts."""
+        return ExecLimitsView(host.settings.blob_bytes_max)
+
+    @routes.get("/v1/exec/{run}/stdout", tags=["exec"])
+    async def read_exec_stdout(run: str, offset: Annotated[int, Query(ge=0, le=OFFSET_MAX)] = 0) -> LiveOutputView:
+        """Return a piece of what one command has printed so far, from the machine that runs it."""
+        return await live_output.read(_get_run(node, run), offset)
 
     @routes.post("/v1/exec/inputs", streams_body=True, status=201, tags=["exec"])
     async def add_exec_input(request: Request) -> BlobView:

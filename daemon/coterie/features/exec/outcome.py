@@ -3,15 +3,15 @@
 import os
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
 from coterie.features.exec.invocation import SINGLE_ARTIFACT, WARNINGS_OUTPUT
+from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.features.exec.records import Destination
-from coterie.features.exec.standard_output import StandardOutput
 from coterie.formats.humanize import format_count, format_names, truncate_to_line
 from coterie.formats.map_progress import TEXT_CHARS_MAX
 from coterie_protocols.names import RUN_CHARS_SHOWN
@@ -29,6 +29,8 @@ class DeliveryOptions:
     destination: Destination
     force: bool
     failed_file: Path | None
+    shown: ShownOutput = field(default_factory=ShownOutput)
+    """What one command has printed while it ran, which its delivery must not repeat."""
 
 
 def format_resume(run: str) -> str:
@@ -40,17 +42,18 @@ def format_output(run: str) -> str:
 
 
 def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scratch: Path) -> int:
-    stdout = StandardOutput()
+    shown = options.shown
     artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
     failures: list[Failure] = []
     has_all_files = True
-    if artifacts:
-        from coterie.features.exec.delivery import Delivery
-        from coterie.features.exec.local_files import LocalFiles
+    with shown.open_final_version():
+        if artifacts:
+            from coterie.features.exec.delivery import Delivery
+            from coterie.features.exec.local_files import LocalFiles
 
-        files = LocalFiles(options.destination, options.force)
-        failures = _deliver(Delivery(client, run["run"], artifacts, files, stdout, scratch))
-        has_all_files = report_files(files, run)
+            files = LocalFiles(options.destination, options.force)
+            failures = _deliver(Delivery(client, run["run"], artifacts, files, shown.stdout, scratch), shown)
+            has_all_files = report_files(files, run)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
@@ -58,7 +61,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
     if run["status"] == "success" and not failures:
         if not has_all_files:
             return 1
-        stdout.raise_if_closed()
+        shown.stdout.raise_if_closed()
         return 0
     code = run["jobs"][0]["outputs"].get("exit_code", "")
     if re.fullmatch(r"[1-9][0-9]{0,2}", code):
@@ -69,10 +72,10 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
     return 1
 
 
-def _deliver(delivery: "Delivery") -> "list[Failure]":
+def _deliver(delivery: "Delivery", shown: ShownOutput) -> "list[Failure]":
     with delivery.open():
         if SINGLE_ARTIFACT in delivery.artifacts:
-            delivery.unpack(SINGLE_ARTIFACT, 1, delivery.stdout.write)
+            delivery.unpack(SINGLE_ARTIFACT, 1, shown.write)
             return []
         from coterie.features.exec.batches.delivery import deliver_batches
 

@@ -94,7 +94,7 @@ class Session:
         run = self.client.run(found["run"])
         short_id = run["run"][:RUN_CHARS_SHOWN]
         if follow:
-            run = wait_for_run(self.client, run["run"])
+            run = wait_for_run(self.client, run["run"], self.delivery.shown)
         if run["status"] not in RUN_FINISHED or is_stopping(run):
             raise TryLater(f"run {short_id} has not finished", f"to wait for it: {format_output(short_id)} --follow")
         if target is None or run["status"] != "success":
@@ -150,7 +150,7 @@ class Session:
             return 0
         try:
             print_message(f"waiting for run {run_id[:RUN_CHARS_SHOWN]}")
-            run = wait_for_run(self.client, run_id)
+            run = wait_for_run(self.client, run_id, self.delivery.shown)
         except KeyboardInterrupt:
             self.client.cancel(run_id, "it was interrupted")
             print_message(f"cancelled; to continue: {format_resume(run_id)}")

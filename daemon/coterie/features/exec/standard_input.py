@@ -1,41 +1,52 @@
-"""Packs the standard input of `--stdin`, and notices input that is not sent."""
+"""Uploads the standard input of `--stdin`, and notices input that is not sent."""
 
 import os
 import stat
 import sys
 from pathlib import Path
-from typing import Final
-from zipfile import ZipFile
+from typing import TYPE_CHECKING
 
 from coterie.cli.render.output import print_message
-from coterie.features.exec.invocation import STDIN_MEMBER
+from coterie.client.calls.client import Client
+from coterie.features.exec.artifact_parts import create_in_parts, require_room
+from coterie.features.exec.invocation import STDIN_ARTIFACT, STDIN_MEMBER
 from coterie.features.exec.options import Options
-from coterie.formats.humanize import format_binary_size
+from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.system.pipes import count_unread
 from coterie_protocols.errors import UserError
 
-STDIN_BYTES_MAX: Final = 2 * 1024**3
-_CHUNK_BYTES: Final = 1024**2
+if TYPE_CHECKING:
+    from coterie.features.exec.documents import ExecLimitsDocument
 
 
-def pack_stdin(archive: ZipFile) -> None:
-    """Read standard input to its end. Raise UserError or OSError."""
+def upload_stdin(client: Client, scratch: Path) -> dict[str, str]:
+    """Read standard input to its end, and return the CID of each artifact. Raise UserError or OSError."""
     if sys.__stdin__ is None:
         raise UserError("--stdin has nothing to send, because standard input is closed", "redirect it from a file")
-    _require_size(_count_waiting())
+    limits: ExecLimitsDocument = client.get("/v1/exec/limits")
+    artifacts: dict[str, str] = {}
+    # The input can take hours, so all of it is read first: the daemon does not keep blobs that no run has.
+    for name, path in _pack_stdin(limits["blob_bytes_max"], scratch).items():
+        artifacts[name] = client.put_blob(path, "/v1/exec/inputs")["cid"]
+        path.unlink()
+    return artifacts
+
+
+def _pack_stdin(part_bytes: int, scratch: Path) -> dict[str, Path]:
+    subject = "standard input"
+    require_room(subject, _count_waiting(), part_bytes)
     if os.isatty(0):
         print_message("reading standard input; end it with Ctrl-D")
-    size = 0
-    with archive.open(STDIN_MEMBER, "w", force_zip64=True) as member:
-        while chunk := os.read(0, _CHUNK_BYTES):
-            size += member.write(chunk)
-            _require_size(size)
-
-
-def _require_size(size: int) -> None:
-    if size > STDIN_BYTES_MAX:
-        problem = f"standard input has more than {format_binary_size(STDIN_BYTES_MAX)}"
-        raise UserError(problem, "split it into files for --each-file, or use a volume")
+    parts: dict[str, Path] = {}
+    with (
+        create_in_parts(
+            STDIN_ARTIFACT, subject, part_bytes, lambda: scratch / f"stdin-{len(parts)}", parts.__setitem__
+        ) as archive,
+        archive.open(STDIN_MEMBER, "w", force_zip64=True) as member,
+    ):
+        while chunk := os.read(0, CHUNK_BYTES):
+            member.write(chunk)
+    return parts
 
 
 def warn_about_unsent_input(options: Options) -> bool:

@@ -17,7 +17,6 @@ from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits
 from coterie.features.exec.invocation import (
     PLACEHOLDER,
     SEED_ARTIFACT,
-    STDIN_ARTIFACT,
     STEP,
     Invocation,
     name_inputs,
@@ -26,7 +25,7 @@ from coterie.features.exec.invocation import (
 from coterie.features.exec.items import read_items, require_item_count
 from coterie.features.exec.machines import count_slots, name_outdated, resolve_labels, select_machines
 from coterie.features.exec.options import Options, is_within
-from coterie.features.exec.standard_input import pack_stdin
+from coterie.features.exec.standard_input import upload_stdin
 from coterie.features.exec.tree import LocalTree, append_to_source, open_zip
 from coterie.features.exec.workflow import SCHEDULED_ITEMS_DIR, WorkflowBuilder
 from coterie_protocols.errors import UserError, format_truncated_list
@@ -90,9 +89,7 @@ class Submission:
             self._tree.pack_source(self._source, self._included, self._files)
         text = self._upload_items() if self._options.has_items else self._upload_seed()
         if self._options.stdin:
-            with open_zip(self._archive) as archive:
-                pack_stdin(archive)
-            self._upload_archive(STDIN_ARTIFACT)
+            self._artifacts |= upload_stdin(self._client, self._archive.parent)
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
         if not self._options.cron:
             git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies

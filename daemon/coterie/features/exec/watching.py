@@ -13,6 +13,8 @@ from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import StreamEnded
 from coterie.features.exec.invocation import STEP
+from coterie.features.exec.live.follower import OutputFollower
+from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie.system.stop_times import DAEMON_STOP_S_MAX
@@ -34,9 +36,10 @@ _NOTICES: Final = ("Waiting for ", "State ", "The state ", "The job has no saved
 _SAVE: Final = re.compile(r"State (\S+ )?saved: ")
 
 
-def wait_for_run(client: Client, run: str) -> "RunDocument":
+def wait_for_run(client: Client, run: str, shown: ShownOutput) -> "RunDocument":
+    """If standard output is a terminal, `shown` gets that of one command as it runs."""
     follower = RunFollower(client, run)
-    display = _Display(client)
+    display = _Display(client, shown)
     version = 0
     try:
         while True:
@@ -47,7 +50,7 @@ def wait_for_run(client: Client, run: str) -> "RunDocument":
                 display.wait_for_log()
                 return document
     finally:
-        display.clear()
+        display.close()
 
 
 def is_stopping(run: "RunDocument") -> bool:
@@ -67,8 +70,10 @@ def wait_until_stopped(client: Client, run: "RunDocument") -> "RunDocument":
 
 
 class _Display:
-    def __init__(self, client: Client) -> None:
+    def __init__(self, client: Client, shown: ShownOutput) -> None:
         self._client = client
+        self._shown = shown
+        self._output: OutputFollower | None = None
         self._logs: dict[int, threading.Thread] = {}
         self._attempt = 0
         self._reason = ""
@@ -81,6 +86,18 @@ class _Display:
             self._show_progress(maps[0])
         elif run["jobs"][0]["peer"]:
             self._follow_log(run["run"], run["jobs"][0]["attempt"])
+            self._follow_output(run)
+
+    def _follow_output(self, run: "RunDocument") -> None:
+        """A program that reads a pipe or a file could not take back what a later try replaces."""
+        if self._output is None and run["jobs"][0]["status"] == "running" and sys.stdout.isatty():
+            self._output = OutputFollower(self._client, run["run"], self._shown)
+            self._output.start()
+
+    def close(self) -> None:
+        if self._output is not None:
+            self._output.stop()
+        self.clear()
 
     def _show_wait(self, run: "RunDocument") -> None:
         if any(job["status"] == "running" for job in run["jobs"]):

@@ -27,7 +27,7 @@ CONCURRENT_REQUESTS_MAX: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    action: Literal["list", "fetch", "store", "mask", "report", "recover"]
+    action: Literal["list", "fetch", "store", "mask", "report", "recover", "blob-bytes-max"]
     name: str = ""
     file: Annotated[str, Field(pattern=r"^results-[0-9a-f]{32}$")] = ""
     """A name in the exchange directory. A path could lead to the daemon's own files."""
@@ -41,12 +41,17 @@ _REQUEST: Final = TypeAdapter(_Request)
 
 
 async def run_engine_step(
-    board: ProgressBoard, repair: RepairClient, read_state: StateReader, call: ActionCall, job: RunningJob
+    board: ProgressBoard,
+    repair: RepairClient,
+    read_state: StateReader,
+    blob_bytes_max: int,
+    call: ActionCall,
+    job: RunningJob,
 ) -> None:
     listener = await job.cleanup.enter_async_context(listen_to_job(call, SOCKET_VARIABLE, {}))
     call.env[EXCHANGE_VARIABLE] = call.exchange.get_path("")
     call.env[FIRST_RUN_VARIABLE] = job.attempt.first_run or job.attempt.run
-    job.nursery.start_soon(_Server(board, repair, read_state, call, job).serve, listener)
+    job.nursery.start_soon(_Server(board, repair, read_state, blob_bytes_max, call, job).serve, listener)
 
 
 @dataclass(slots=True)
@@ -54,6 +59,7 @@ class _Server:
     board: ProgressBoard
     repair: RepairClient
     read_state: StateReader
+    blob_bytes_max: int
     call: ActionCall
     job: RunningJob
     _fetched: dict[str, str] = field(default_factory=dict[str, str])
@@ -84,6 +90,8 @@ class _Server:
         match request.action:
             case "list":
                 return [artifact.name for artifact in self.call.store.list_artifacts()]
+            case "blob-bytes-max":
+                return self.blob_bytes_max
             case "fetch":
                 return await self._fetch(request.name)
             case "mask":

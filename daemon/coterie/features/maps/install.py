@@ -16,5 +16,7 @@ def install(host: FeatureHost) -> None:
     host.extensions.tasks.append(board.share_periodically)
     [read_state] = host.extensions.state_readers
     repair = RepairClient(host.node, host.streams)
-    host.extensions.actions[ENGINE_ACTION] = partial(run_engine_step, board, repair, read_state)
+    host.extensions.actions[ENGINE_ACTION] = partial(
+        run_engine_step, board, repair, read_state, host.settings.blob_bytes_max
+    )
     host.extensions.map_summaries.append(lambda run: summarize_maps(run, board.get, host.node.now().wall_ms))

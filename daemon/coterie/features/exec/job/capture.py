@@ -4,6 +4,11 @@ import os
 from typing import IO, Final, Protocol
 
 STOP_GRACE_S: Final = 3.0
+TRIES_DIR: Final = ".coterie-tries"
+"""Has the standard output of one command without state, in a file that is named after the number of the try.
+
+It is in RUNNER_TEMP, where the daemon reads it, and hidden because that is also the command's TMPDIR.
+"""
 
 
 class Capture(Protocol):
@@ -36,10 +41,12 @@ class FileCapture:
         return os.pipe()
 
     def copy(self, pipe: int, size: int) -> int:
-        return self._file.write(os.read(pipe, size))
+        copied = self._file.write(os.read(pipe, size))
+        self._file.flush()  # the daemon shows the file while it grows
+        return copied
 
     def prepare_stop(self, *, is_timeout: bool) -> float:
         return STOP_GRACE_S
 
     def end_try(self, *, is_clean: bool) -> None:
-        self._file.flush()
+        """The file is already complete."""

@@ -1,13 +1,36 @@
-"""Brings a job's input files into its workspace, and checks what it returns."""
+"""Brings a job's input files into its workspace, and stores those that it returns."""
 
 import os
+import stat
+import time
+from collections.abc import Iterator, Sequence
 from itertools import chain
 from pathlib import Path
-from zipfile import ZipFile
+from typing import Final
+from zipfile import ZipFile, ZipInfo
 
+from coterie.engine.functions.archives import choose_exchange_path
 from coterie.engine.functions.runner_socket import ask_runner
-from coterie.features.exec.invocation import SEED_ARTIFACT, STDIN_ARTIFACT, STDIN_MEMBER, Invocation
+from coterie.features.exec.artifact_parts import create_in_parts, fetch_whole
+from coterie.features.exec.invocation import (
+    SEED_ARTIFACT,
+    SINGLE_ARTIFACT,
+    STDIN_ARTIFACT,
+    STDIN_MEMBER,
+    STDOUT_MEMBER,
+    Invocation,
+)
+from coterie.formats.file_archive import (
+    CHUNK_BYTES,
+    UnreadableContent,
+    add_file,
+    add_member,
+    describe_unreturned,
+    scan_outputs,
+)
 from coterie_protocols.errors import UserError
+
+PROBLEMS_SHOWN_MAX: Final = 5
 
 
 def extract_inputs(artifact: str) -> None:
@@ -19,7 +42,7 @@ def extract_inputs(artifact: str) -> None:
 
 
 def fetch_stdin(temporary: Path) -> Path:
-    path = Path(ask_runner("fetch", name=STDIN_ARTIFACT))
+    path = fetch_whole(STDIN_ARTIFACT, lambda name: Path(ask_runner("fetch", name=name)))
     with ZipFile(path) as archive:
         extracted = archive.extract(STDIN_MEMBER, temporary / ".coterie-input")
     path.unlink()
@@ -32,6 +55,39 @@ def seed_state(invocation: Invocation) -> None:
     path = Path(ask_runner("fetch", name=SEED_ARTIFACT))
     unpack_seed(path, Path(invocation.directory, invocation.state).absolute())
     path.unlink()
+
+
+def store_result(invocation: Invocation, stdout_parts: Sequence[Path]) -> None:
+    """Store one command's standard output and all the files that can be returned. Then raise UserError for the rest."""
+    directory = Path(invocation.directory)
+    scan = scan_outputs(directory, invocation.outputs)
+    problems = scan.problems
+    part_bytes = ask_runner("blob-bytes-max")
+    with create_in_parts(SINGLE_ARTIFACT, "the output", part_bytes, choose_exchange_path, _store_part) as archive:
+        stdout = ZipInfo(STDOUT_MEMBER, time.gmtime()[:6])
+        stdout.external_attr = (stat.S_IFREG | 0o600) << 16
+        add_member(archive, stdout, _read_all(stdout_parts), sum(part.stat().st_size for part in stdout_parts))
+        for entry in scan.entries:
+            try:
+                add_file(archive, directory, entry)
+            except UnreadableContent as error:
+                problems.append(describe_unreturned(entry.name, str(error)))
+    if problems:
+        shown = problems[:PROBLEMS_SHOWN_MAX]
+        if len(problems) > len(shown):
+            shown.append(f"{len(problems) - len(shown):,} more were not returned")
+        raise UserError(". ".join(shown))
+
+
+def _store_part(artifact: str, path: Path) -> None:
+    ask_runner("store", name=artifact, file=path.name)
+
+
+def _read_all(paths: Sequence[Path]) -> Iterator[bytes]:
+    for path in paths:
+        with path.open("rb") as file:
+            while chunk := file.read(CHUNK_BYTES):
+                yield chunk
 
 
 def require_plain_files(top: Path) -> None:

@@ -2,19 +2,13 @@
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 from coterie.engine.distributed.runner_commands import write_outputs
-from coterie.features.exec.invocation import (
-    FILES_DIR,
-    SINGLE_ARTIFACT,
-    STDOUT_MEMBER,
-    WARNINGS_OUTPUT,
-    Invocation,
-)
-from coterie.features.exec.job.capture import Capture, FileCapture
+from coterie.features.exec.invocation import WARNINGS_OUTPUT, Invocation
+from coterie.features.exec.job.capture import TRIES_DIR, FileCapture
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import Exit, Launcher, compute_retry_delay
 from coterie.features.exec.job.left_behind import ChangeFinder
@@ -27,6 +21,9 @@ from coterie_protocols.errors import UserError
 
 _STOPPED: Final = Exit(1, "")
 
+_RunTry = Callable[[int, Path], Exit]
+"""Runs the command, given the number of the try and its standard input."""
+
 
 class SingleCommand:
     """Create it before the launcher is entered, which gives this process the user's variables."""
@@ -38,11 +35,12 @@ class SingleCommand:
         self._output = output
         self._home = Path(os.environ["HOME"])
         self._warnings: list[str] = []
+        self._has_unknown_state = SOCKET_VARIABLE in os.environ and not self._invocation.state
+        """Version 1 of the invocation does not say which directory is the state."""
 
     def run(self) -> Exit:
         """Raise UserError or OSError."""
-        for name in self._invocation.outputs:
-            (self._launcher.directory / name).mkdir(parents=True, exist_ok=True)
+        self._create_outputs()
         ended = self._run_with_state() if self._invocation.state else self._run_without_state()
         if self._launcher.is_stopping:
             return _STOPPED
@@ -52,10 +50,33 @@ class SingleCommand:
         write_outputs(self._output, {WARNINGS_OUTPUT: "\n".join(self._warnings), "exit_code": str(ended.code)})
         return ended
 
+    def _create_outputs(self) -> None:
+        for name in self._invocation.outputs:
+            (self._launcher.directory / name).mkdir(parents=True, exist_ok=True)
+
+    def _empty_outputs(self) -> None:
+        from coterie.actions.sandbox.untrusted_files import remove_tree  # slow to import
+
+        for name in self._invocation.outputs:
+            remove_tree(self._launcher.directory / name)
+        self._create_outputs()
+
     def _run_without_state(self) -> Exit:
-        stdout = self._temporary / "coterie-stdout"
-        with stdout.open("wb") as file:
-            ended = self._set_up_and_run(FileCapture(file))
+        tries = self._temporary / TRIES_DIR
+        tries.mkdir()
+        stdout = tries / "1"
+
+        def run_try(number: int, stdin: Path) -> Exit:
+            nonlocal stdout
+            if number > 1:  # a new file, because the daemon could not tell a rewritten one from one that has grown
+                stdout.unlink()
+                stdout = tries / str(number)
+                if not self._has_unknown_state:
+                    self._empty_outputs()
+            with stdout.open("wb") as file:
+                return self._launcher.run(self._invocation.arguments, FileCapture(file), stdin)
+
+        ended = self._set_up_and_run(run_try)
         if not self._launcher.is_stopping:
             store_output(self._invocation, [stdout])
         return ended
@@ -63,7 +84,7 @@ class SingleCommand:
     def _run_with_state(self) -> Exit:
         os.environ.setdefault("PYTHONUNBUFFERED", "1")  # no save has what is still in a program's memory
         capture = SavedCapture(self._temporary)
-        ended = self._set_up_and_run(capture)
+        ended = self._set_up_and_run(lambda _, stdin: self._launcher.run(self._invocation.arguments, capture, stdin))
         if not capture.has(Marker.RUNNING):
             write_outputs(self._output, {CLEAN_EXIT_OUTPUT: "true"})
         if self._launcher.is_stopping:  # the second save must not wait. After a cancellation, the next step stores
@@ -78,7 +99,7 @@ class SingleCommand:
             self._warnings.append(f"check the results: the command continued after an unclean stop, {UNCLEAN_RISK}")
         return ended
 
-    def _set_up_and_run(self, capture: Capture) -> Exit:
+    def _set_up_and_run(self, run_try: _RunTry) -> Exit:
         stdin = Path(os.devnull)
         if self._invocation.has_stdin:
             from coterie.features.exec.job.files import fetch_stdin
@@ -88,7 +109,7 @@ class SingleCommand:
         try:
             self._launcher.set_up()
             changes = self._watch_files()
-            ended = self._run_with_retries(capture, stdin)
+            ended = self._run_with_retries(run_try, stdin)
         finally:
             write_log(LAST_LINE)
         if ended.has_left_writer:
@@ -104,16 +125,16 @@ class SingleCommand:
         kept = list(self._invocation.outputs)
         if self._invocation.state:
             kept.append(self._invocation.state)
-        elif SOCKET_VARIABLE in os.environ:  # version 1 does not say which directory is the state
+        elif self._has_unknown_state:
             return None
         directory = self._launcher.directory
         return ChangeFinder(Path.cwd(), self._home, directory, [directory / name for name in kept])
 
-    def _run_with_retries(self, capture: Capture, stdin: Path) -> Exit:
+    def _run_with_retries(self, run_try: _RunTry, stdin: Path) -> Exit:
         launcher = self._launcher
         failures = 0
         while not launcher.is_stopping:
-            ended = launcher.run(self._invocation.arguments, capture, stdin)
+            ended = run_try(failures + 1, stdin)
             failures += 1
             if not ended.code or launcher.is_stopping or failures > self._invocation.retries:
                 return ended
@@ -125,19 +146,7 @@ class SingleCommand:
 
 
 def store_output(invocation: Invocation, stdout_parts: Sequence[Path]) -> None:
-    if not invocation.outputs and not any(part.stat().st_size for part in stdout_parts):
-        return
-    import shutil
+    if invocation.outputs or any(part.stat().st_size for part in stdout_parts):
+        from coterie.features.exec.job.files import store_result  # slow to import
 
-    from coterie.engine.functions.archives import add_directory, create_artifact
-    from coterie.features.exec.job.files import require_plain_files
-
-    with create_artifact(SINGLE_ARTIFACT) as archive:
-        with archive.open(STDOUT_MEMBER, "w", force_zip64=True) as member:
-            for part in stdout_parts:
-                with part.open("rb") as file:
-                    shutil.copyfileobj(file, member)
-        for name in invocation.outputs:
-            add_directory(archive, Path(invocation.directory, name), Path(FILES_DIR, name))
-    for name in invocation.outputs:
-        require_plain_files(Path(invocation.directory, name))
+        store_result(invocation, stdout_parts)
