@@ -31,7 +31,7 @@ REFUSED_BLOBS_MAX: Final = 2
 
 
 class SpareKey(NamedTuple):
-    """The `kind` is "checkout" or the version of a cache. Only a cache needs a particular `blob`."""
+    """The `kind` is "checkout", "tree" or the version of a cache. A scope has a spare for each `blob` of a cache."""
 
     kind: str
     scope: str
@@ -103,6 +103,9 @@ class Spares:
         self._spares[key] = self._spares.pop(key)
         directory, spare.directory, spare.size_bytes = spare.directory, None, 0
         return directory
+
+    def is_built_from(self, key: SpareKey, blob: Cid) -> bool:
+        return key in self._spares and self._spares[key].recipe.blob == blob
 
     def refuse(self, key: SpareKey, job: str) -> None:
         """Record that a job could not use the spare that it took."""

@@ -23,7 +23,7 @@ from coterie.actions.runner.built_in.action import (
 )
 from coterie.actions.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie.actions.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
-from coterie.actions.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout
+from coterie.actions.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout, take_tree
 from coterie.actions.runner.job_helpers.git.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.actions.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.actions.source.extraction import measure_history
@@ -50,8 +50,9 @@ async def _check_out(call: ActionCall) -> None:
     mirror = None if is_run_repository or approved else call.find_mirror(*repository.split("/"))
     if call.withholds_mirrors and not is_run_repository:
         call.write(f"Fetching {repository} from its host. {WITHHELD_HINT}")
+    has_files = is_run_repository and await _move_spare_tree(call, directory)
     if call.source is not None and is_run_repository:
-        archive = await _copy_source(call, call.source)
+        archive = "" if has_files else await _copy_source(call, call.source)
     else:
         archive = await _export_mirror(call, mirror, url, ref) if mirror is not None else ""
     provenance = call.submission.git.provenance
@@ -69,20 +70,29 @@ async def _check_out(call: ActionCall) -> None:
         }
         options["run_ref"] = "" if is_fetched or not call.github.get("sha") else call.github.get("ref") or ""
     with call.trace.check_out() as git_dirs:
-        response = await _run_checkout(call, directory, archive, url, options)
+        response = {} if has_files else await _run_checkout(call, directory, archive, url, options)
         if response.get("commit") and response.get("has_repository", True):
             source = call.workspace.root.resolve() / call.workspace.source.relative_to(call.workspace.root)
             git_dirs.add(source / Path(directory).relative_to(call.source_dir) / ".git")
     if response.get("has_extra_history"):  # another commit with this tree would not have it
         call.trace.record_commit()
     if is_run_repository:
-        request_checkout(call)
+        request_checkout(call, has_commit=bool(response.get("commit")))
     call.outputs["commit"] = str(response.get("commit") or "")
     is_source_tree = is_run_repository and (not options["ref"] or call.outputs["commit"] == call.github.get("sha"))
     if is_source_tree and call.on_checkout is not None:
         await call.on_checkout(call, directory)
     default_ref = call.github.get("ref") if is_run_repository else response.get("branch")
     call.outputs["ref"] = "" if ref.lower() == call.outputs["commit"] else ref or str(default_ref or "")
+
+
+async def _move_spare_tree(call: ActionCall, directory: str) -> bool:
+    """Return whether a spare has provided a tree without Git history. The job then needs no copy of the archive."""
+    taken = take_tree(call)
+    if taken is None:
+        return False
+    response = await run_helper(call, "spares.spare_tree.run", spare=taken.argument, directory=directory)
+    return await confirm_use(call, taken, response)
 
 
 async def _copy_source(call: ActionCall, source: Path) -> str:

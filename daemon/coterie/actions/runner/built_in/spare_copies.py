@@ -72,8 +72,17 @@ def take_checkout(call: ActionCall) -> TakenSpare | None:
     return _take(call, (SpareKey("checkout", scope) for scope in scopes))
 
 
-def request_checkout(call: ActionCall) -> None:
+def take_tree(call: ActionCall) -> TakenSpare | None:
+    """Take the spare of a source tree without Git history. Nothing could update it, so it must be of the same blob."""
+    if call.spares is None or call.spares.source is None or "restore" not in call.spares.cache_access:
+        return None
+    key = SpareKey("tree", get_planned_authority(call.submission).cache_scopes[0])
+    return _take(call, [key]) if call.spares.spares.is_built_from(key, call.spares.source) else None
+
+
+def request_checkout(call: ActionCall, *, has_commit: bool) -> None:
     """Request a spare of the run's source tree, if the job may save caches."""
     if call.spares and call.spares.source and call.source and "save" in call.spares.cache_access:
-        key = SpareKey("checkout", get_planned_authority(call.submission).cache_scopes[0])
-        call.spares.request(key, Recipe("prepare_checkout", call.spares.source, {}), call.source.stat().st_size)
+        kind = "checkout" if has_commit else "tree"
+        key = SpareKey(kind, get_planned_authority(call.submission).cache_scopes[0])
+        call.spares.request(key, Recipe(f"prepare_{kind}", call.spares.source, {}), call.source.stat().st_size)

@@ -15,10 +15,11 @@ from coterie.actions.runner.job_helpers.git.submitted_source import import_pack,
 from coterie.actions.runner.job_helpers.spares.spare_cache import WORKSPACE_DIR
 from coterie.actions.runner.job_helpers.spares.spare_checkout import REPOSITORY_DIR, list_attribute_files, set_times
 from coterie.actions.runner.job_helpers.spares.spare_files import MANIFEST
+from coterie.actions.runner.job_helpers.spares.spare_tree import TREE_DIR
 from coterie.actions.sandbox.processes.limits import measure_tree
-from coterie.actions.source.extraction import read_history
+from coterie.actions.source.extraction import read_history, unpack_source
 from coterie.actions.source.history import COTERIE_REFS, FILES
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import BadMessage, UserError
 
 _UNMASKED_MODE: Final = re.compile(r"..[x-].-[x-].-[x-]")
 """The modes that tar restores in the same way for every user, in the notation of `ls -l`."""
@@ -60,6 +61,19 @@ def prepare_checkout(archive: str) -> dict[str, int]:
         git.run("read-tree", "--reset", "-u", files)
         set_times(git.directory, time.time_ns() - _BACKDATE_NS)
         return _finish(Path.cwd(), {"attributes": list_attribute_files(git, files)})
+
+
+def prepare_tree(archive: str) -> dict[str, int]:
+    """Extract a source tree, and record its paths in the order in which they are written. Raise UserError."""
+    tree = Path.cwd() / TREE_DIR
+    try:
+        if read_history(Path(archive)) is not None:
+            raise UserError("the source tree has Git history")
+        unpack_source(Path(archive), tree)
+    except BadMessage as error:
+        raise UserError(str(error)) from None
+    names = sorted((str(path.relative_to(tree)) for path in tree.rglob("*")), key=os.fsencode)
+    return _finish(Path.cwd(), {"names": names})
 
 
 def _finish(top: Path, manifest: dict[str, object]) -> dict[str, int]:
