@@ -26,7 +26,7 @@ class DataDirectories:
 
     def contains(self, name: str) -> bool:
         """Return whether the path `name`, which is relative to the root, is inside a data directory."""
-        directory = os.path.dirname(name)
+        directory = name.rpartition("/")[0]  # this runs for every file, and `dirname` is several times slower
         unknown: list[str] = []
         while directory not in self._is_inside:
             unknown.append(directory)

@@ -62,7 +62,7 @@ def unpack_source(
             checkpoint()
             match entry.kind:
                 case "0":
-                    _unpack_file(file, dest / entry.name, entry)
+                    _unpack_file(file, f"{dest}/{entry.name}", entry)
                 case "2":
                     links.append(entry)
                 case _:
@@ -97,7 +97,7 @@ def unpack_pack(tar: Path, path: Path) -> None:
     with tar.open("rb") as file:
         for entry in _read_entries(file):
             if entry.name == PACK_ENTRY:
-                _unpack_file(file, path, entry)
+                _unpack_file(file, str(path), entry)
                 return
             _skip(file, entry)
     raise BadMessage("source tree: the Git pack is missing")
@@ -145,10 +145,18 @@ def _check_links(links: list[_Entry]) -> None:
             raise BadMessage(f"source tree: a parent of {entry.name!r} is a symlink")
 
 
-def _unpack_file(file: BinaryIO, path: Path, entry: _Entry) -> None:
-    _prepare_path(path)
+def _create_file(path: str) -> int:
+    """Return the descriptor of a new file. Most paths need no preparation, which costs as much as a small file."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-    with os.fdopen(os.open(path, flags, 0o600), "wb") as out:
+    try:
+        return os.open(path, flags, 0o600)
+    except (FileExistsError, FileNotFoundError, NotADirectoryError):
+        _prepare_path(Path(path))
+        return os.open(path, flags, 0o600)
+
+
+def _unpack_file(file: BinaryIO, path: str, entry: _Entry) -> None:
+    with os.fdopen(_create_file(path), "wb") as out:
         remaining = entry.size
         while remaining:
             chunk = file.read(min(remaining, _CHUNK_BYTES))

@@ -16,7 +16,7 @@ from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.actions.source.git.git_command import query_git, run_git_if_repository
 from coterie.actions.source.history import append_history, get_origin_url, is_small
 from coterie.actions.source.plain_files import add_large_files, add_plain_files
-from coterie.actions.source.requirements import find_requirements
+from coterie.actions.source.tar_entries import add_file
 from coterie.actions.source.value_files import EXCLUSION_REASON, find_value_files
 from coterie.actions.source.work_tree import (
     BYTES_MAX,
@@ -62,6 +62,8 @@ def pack_for_run(
     form that release 0.1.0 reads. `value_files` and the default files of secrets and variables are included only as
     they were committed. `may_limit` is false if a release before 0.5.0 may read it. Raise UserError on failure.
     """
+    from coterie.actions.source.requirements import find_requirements  # lazy: `coterie exec` parses no workflow
+
     required, has_remote = find_requirements(root, workflows, event), bool(get_origin_url(root))
     # Without a remote, steps can fetch only what is packed. A named ref may exist only in this clone.
     depth = required.choose_depth(may_limit and has_remote and not required.names_ref)
@@ -170,7 +172,7 @@ def _pack(
             if total > bytes_max:
                 raise build_size_error(root, bytes_max, sizes)
             try:
-                _add(tar, info, root / name)
+                _add(tar, info, f"{root}/{name}")
             except PermissionError as error:
                 skipped.append(f"{name}: {error.strerror}")
             except FileNotFoundError:
@@ -178,14 +180,14 @@ def _pack(
     return PackResult(frozenset(sizes), total, tuple(skipped))
 
 
-def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: Path) -> None:
+def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: str) -> None:
     if not info.isreg():
         tar.addfile(info)
         return
-    with path.open("rb") as file:
+    with open(path, "rb", buffering=0) as file:
         # A file that shrank after its size was read would corrupt all later entries.
         try:
-            tar.addfile(info, file)
+            add_file(tar, info, file)
         except OSError as error:
             raise UserError(f"{path} changed while it was being packed: {error}", "submit again") from None
 
@@ -247,18 +249,18 @@ def _list_git_files(root: Path, prefix: str, depth: int) -> Iterator[str]:
     """Yield the paths under `root`, recursing into submodules, which git lists as directories."""
     output = run_git_if_repository(root, "ls-files", "-co", "--exclude-standard", "-z")
     for name in dict.fromkeys(entry.rstrip("/") for entry in (output or "").split("\0")):
-        path = root / name
+        path = f"{root}/{name}"  # a Path would cost more than the system calls
         if not name or not os.path.lexists(path):
             continue
-        if path.is_dir() and not path.is_symlink():
-            if depth and (path / ".git").exists():
-                yield from _list_git_files(path, f"{prefix}{name}/", depth - 1)
+        if os.path.isdir(path) and not os.path.islink(path):
+            if depth and os.path.exists(f"{path}/.git"):
+                yield from _list_git_files(Path(path), f"{prefix}{name}/", depth - 1)
         else:
             yield prefix + name
 
 
 def _build_tar_info(root: Path, name: str) -> tarfile.TarInfo | None:
-    status = (root / name).lstat()
+    status = os.lstat(f"{root}/{name}")
     info = tarfile.TarInfo(name)
     info.mode = stat.S_IMODE(status.st_mode) & 0o777
     if stat.S_ISREG(status.st_mode):

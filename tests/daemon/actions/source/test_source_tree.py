@@ -70,6 +70,19 @@ def test_packing_is_deterministic(tmp_path: Path) -> None:
     assert (tmp_path / "one.tar").read_bytes() == (tmp_path / "two.tar").read_bytes()
 
 
+def test_the_archive_has_the_bytes_that_tarfile_writes(tmp_path: Path) -> None:
+    sizes = {"a": 0, "b" * 100: 512, "c" * 101: 1, "d": 2 * 1024**2 + 1, "ü": 513}
+    (root := tmp_path / "root").mkdir()
+    with tarfile.open(tmp_path / "expected.tar", "w", format=tarfile.PAX_FORMAT) as tar:
+        for name, size in sizes.items():
+            info, content = make_entry(name, data=os.urandom(size))
+            (root / name).write_bytes(content)
+            (root / name).chmod(info.mode)
+            tar.addfile(info, io.BytesIO(content))
+    pack_source(root, tmp_path / "out.tar")
+    assert (tmp_path / "out.tar").read_bytes() == (tmp_path / "expected.tar").read_bytes()
+
+
 def test_git_ignored_files_are_excluded(tmp_path: Path) -> None:
     root, dest = tmp_path / "root", tmp_path / "dest"
     (root / ".github" / "workflows").mkdir(parents=True)
