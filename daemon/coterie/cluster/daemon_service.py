@@ -28,6 +28,7 @@ from coterie.cluster.runs.copies import wait_for_copy
 from coterie.cluster.runs.logs import RunLogs
 from coterie.cluster.runs.missing_blobs import MissingBlobErrors
 from coterie.cluster.runs.reruns import RerunPlanner, list_reused_blobs, list_rollback_warnings
+from coterie.cluster.runs.source_trees import store_source
 from coterie.cluster.runs.steps import fetch_run_steps, strip_summaries
 from coterie.cluster.runs.submission import Submitter, require_capacity
 from coterie.cluster.secrets.value_store import ValueStores
@@ -327,7 +328,7 @@ class DaemonService:
     async def submit(self, request: SubmitRequest, source: Path | None = None) -> RunView:
         """Plan, store and announce a run, and return once it is durable. May raise InvalidWorkflow or NotAllowed."""
         self._require_submitter()
-        tree = None if source is None else await trio.to_thread.run_sync(self.blobs.put_file, source)
+        tree = await store_source(self.blobs, request, source)
         submit = await self.submitter.build_op(request, tree)
         require_capacity(submit, self._replica)
         return self.run(await self.peer.node.submit(submit))

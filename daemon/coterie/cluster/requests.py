@@ -88,6 +88,8 @@ class SubmitRequest:
         default_factory=dict[str, str]
     )
     """The artifacts that the run starts with: the CID of a zip file on this machine for each name."""
+    stored_source: Annotated[ShortString | None, OPTIONAL] = None
+    """Instead of `source`: the CID of a source tree that /v1/sources/find has found on this machine."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,6 +74,13 @@ class SharedBlobs:
         self._blobs.pin([cid])
         return cid, self._blobs.get_size(cid)
 
+    async def find(self, text: str) -> tuple[Cid, int]:
+        """Return the CID and size of an intact local blob, and delay its eviction. May raise NotFound or UserError."""
+        cid = parse_user_cid(text)
+        if not (self._blobs.touch(cid) and await self._blobs.verify(cid)):
+            raise NotFound(f"{cid} is not on this machine", "upload it")
+        return cid, self._blobs.get_size(cid)
+
     async def remove(self, text: str) -> tuple[Cid, int]:
         """Delete a file that `add` stored, and return its CID and size. May raise NotFound or UserError."""
         cid = parse_user_cid(text)

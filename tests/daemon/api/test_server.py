@@ -174,6 +174,14 @@ def test_a_submission_uses_the_uploaded_source_and_deletes_the_upload(
         client.submit({"file": "ci.yml", "text": "on: push", "source": name})
 
 
+def test_a_daemon_that_cannot_find_sources_gets_an_upload(
+    client: Client, fake_daemon: FakeDaemon, tmp_path: Path
+) -> None:
+    (tmp_path / "tree.tar").write_bytes(b"tree")
+    client.submit({"file": "ci.yml", "text": "on: push", **client.send_source(tmp_path / "tree.tar")})
+    assert fake_daemon.sources == [b"tree"]
+
+
 def test_an_oversized_source_tree_is_rejected_and_removed(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
     with serve_fake_daemon(fake_daemon, tmp_path, source_bytes_max=100_000) as path:
         tar = tmp_path / "tree.tar"

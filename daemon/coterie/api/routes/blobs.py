@@ -5,7 +5,7 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
-from fastapi import Request
+from fastapi import Query, Request
 from pydantic import Field
 
 from coterie.api.routing import Routes
@@ -44,6 +44,11 @@ def add_blob_routes(routes: Routes, blobs: SharedBlobs) -> None:
     async def remove(body: RemoveBody) -> BlobView:
         """Remove a file that was added with `coterie blob put`."""
         return BlobView(*await blobs.remove(body.cid))
+
+    @routes.post("/v1/sources/find")
+    async def find_source(cid: Annotated[str, Query(max_length=256)]) -> BlobView:
+        """Check that this machine has an intact source tree, which a submission can then name as `stored_source`."""
+        return BlobView(*await blobs.find(cid))
 
     @routes.get(f"{BLOBS_PATH}/{{cid:path}}", media_type="application/octet-stream")
     async def get(cid: str, source: str | None = None) -> StreamResponse:

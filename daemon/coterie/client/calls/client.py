@@ -15,6 +15,7 @@ from coterie.client.calls.connection import (
     SIZE_HEADER,
     DaemonNotRunning,
     Document,
+    OptionalRoute,
     RequestRejected,
     StreamEnded,
     add_query,
@@ -135,6 +136,19 @@ class Client(ExecutionCalls, TaskCalls):
             headers = {"Content-Type": "application/x-tar", "Content-Length": str(tar.stat().st_size)}
             response: SourceDocument = self._call("POST", "/v1/sources", body, headers, UPLOAD_TIMEOUT_S)
         return response["source"]
+
+    def send_source(self, tar: Path) -> dict[str, str]:
+        """Upload a source tree unless the daemon has it already. Return the fields that name it in a submission."""
+        from coterie_protocols.formats.unixfs import LEAF_BYTES, UnixfsHasher  # lazy: it needs libipld
+
+        hasher = UnixfsHasher()
+        with tar.open("rb") as file:
+            while leaf := file.read(LEAF_BYTES):
+                hasher.update(leaf)
+        with OptionalRoute():  # the response is 404 for an unknown tree too
+            stored: BlobDocument = self.post("/v1/sources/find", timeout_s=UPLOAD_TIMEOUT_S, cid=hasher.cid())
+            return {"stored_source": stored["cid"]}
+        return {"source": self.upload(tar)}
 
     def submit(self, request: Mapping[str, object]) -> RunDocument:
         """Submit a run. `request` has the fields of `SubmitRequest` in coterie.cluster.requests."""

@@ -4,10 +4,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, ClassVar, Final, Literal
 
-import trio
 from pydantic import ConfigDict, Field
 
 from coterie.cluster.requests import PathText, SubmitRequest
+from coterie.cluster.runs.source_trees import store_source
 from coterie.cluster.runs.submission import Submitter, require_capacity
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
@@ -59,7 +59,7 @@ class DiscoveredRuns:
             return DiscoveredRunView(allowed, existing.id)
         if not allowed or request.submit is None:
             return DiscoveredRunView(allowed, None)
-        tree = None if source is None else await trio.to_thread.run_sync(self.blobs.put_file, source)
+        tree = await store_source(self.blobs, request.submit, source)
         op = await self.submitter.build_op(request.submit, tree, key)
         require_capacity(op, self.node)
         return DiscoveredRunView(allowed, await self.node.submit(op))

@@ -10,6 +10,7 @@ import trio
 
 from coterie.actions.runner.actions.action_sources import RemoteFinder
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
+from coterie.cluster.runs.source_trees import store_source
 from coterie.cluster.runs.submission import TITLE_CHARS_MAX, Submitter
 from coterie.cluster.triggers.automatic_runs import CopyBlobs
 from coterie.cluster.triggers.launcher import read_registration
@@ -97,7 +98,7 @@ class WorkflowRegistry:
 
     async def register(self, request: RegisterRequest, source: Path | None = None) -> RegistrationView:
         """Register a workflow, replacing any with the same name. May raise UserError."""
-        tree = None if source is None else await trio.to_thread.run_sync(self._blobs.put_file, source)
+        tree = await store_source(self._blobs, request.submit, source)
         name = await self.ensure_registered(request.name, request.submit, tree, request.missed, request.overlap)
         return self._build_view(self._node.coterie.registrations[name])
 

@@ -100,7 +100,7 @@ class Submission:
             "file": name_workflow_file(self._builder.name),
             "text": text,
             "git": git.to_map(),
-            "source": self._client.upload(self._source),
+            **self._client.send_source(self._source),
             "artifacts": self._artifacts,
             **self._secret_fields,
         }

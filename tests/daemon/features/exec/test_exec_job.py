@@ -50,8 +50,8 @@ class FakeClient:
             ]
         }
 
-    def upload(self, tar):
-        return "source"
+    def send_source(self, tar):
+        return {"source": "source"}
 
     def put_blob(self, file, route):
         return {"cid": "blob"}
