@@ -1,16 +1,23 @@
-"""Benchmark of `coterie exec` on two real daemons with one core each, beside HyperQueue and GNU parallel.
+"""Benchmark of `coterie exec` beside xargs, GNU parallel, HyperQueue, rsync and release 0.6.0.
 
-HYPERQUEUE_PYTHON is an interpreter that has the package `hyperqueue`. CPU time is that of the whole machine, which must
-be idle otherwise. The start of the servers is excluded.
+Each case gets new daemons of each release (`exec_machines.py`). The other programs get the same two cores, share a file
+system and have no sandbox. HYPERQUEUE_PYTHON is an interpreter that has the package `hyperqueue`. CPU time is that of
+the whole machine, which must be idle otherwise. The start of the servers is excluded.
 """
 
+import argparse
+import compileall
 import json
 import os
-import socketserver
+import shutil
+import signal
 import subprocess
 import sys
-import threading
-from collections.abc import Iterator
+import tempfile
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
@@ -19,13 +26,18 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_maps import Cost, measure_cost, start_two_machines
-from bench.bench_state import read_peak_mb
+from bench.bench_maps import Cost, measure_cost
+from bench.exec_machines import Machines, run_command, start_machines
 from bench.figures import Effort, Figure, main
-from support.real_daemon import DaemonProcess, make_isolated_env
+from bench.installations import ROOT, SOURCE_DIRS, Installation, install_versions
+from coterie.actions.runner.spare_preparer import IDLE_S
+from support.real_daemon import make_isolated_env
 
-EMPTY_COUNT: Final = 20_000
-FILE_COUNT: Final = 300
+RELEASE: Final = "0.6.0"
+CURRENT: Final = "this version"
+ROUNDS: Final = 3
+QUICK_SCALE: Final = 0.01
+TREE_FILE_BYTES: Final = 4096
 COMPRESS: Final = 'xz -9e -T1 <"$1" | wc -c'
 HYPERQUEUE: Final = """
 import json
@@ -45,30 +57,52 @@ with LocalCluster() as cluster:
 ONLY_LOOPBACK: Final = ("unshare", "-rnu", "sh", "-ec", 'ip link set lo up; hostname localhost; exec "$@"', "sh")
 
 
+@dataclass(frozen=True, slots=True)
 class Bench:
-    def __init__(self, top: Path, daemons: list[DaemonProcess]) -> None:
-        self.daemons = daemons
-        self.tree = top / "tree"
-        self.tree.mkdir()
-        self.env = make_isolated_env(top)
-        self.coterie = [Path(sys.executable).with_name("coterie"), "--socket", daemons[0].socket]
+    """The files of a case are in `tree`, and its list is beside that. `scale` multiplies its counts and durations."""
 
-    def run(self, *command) -> Cost:
-        def work() -> None:
-            result = subprocess.run(
-                command, cwd=self.tree, env=self.env, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, check=False
-            )
-            assert result.returncode == 0, result.stderr
+    installations: Mapping[str, Installation]
+    tree: Path
+    rounds: int
+    scale: float
 
-        return measure_cost(work)
+    def count(self, full: int) -> int:
+        return max(1, round(full * self.scale))
 
-    def exec(self, *arguments) -> Cost:
-        return self.run(*self.coterie, "exec", *arguments)
+    def write_list(self, items: Iterable[object]) -> str:
+        path = self.tree.with_name("list")
+        path.write_text("".join(f"{item}\n" for item in items))
+        return str(path)
+
+    def repeat(self, measure_once: Callable[[], float]) -> float:
+        return median(measure_once() for _ in range(self.rounds))
+
+    def start_releases(self) -> Iterator[tuple[str, Machines]]:
+        for release, installation in self.installations.items():
+            with start_machines(installation, self.tree) as machines:
+                yield release, machines
+
+    def measure_releases(self, measure_once: Callable[[Machines], float]) -> dict[str, float]:
+        return {release: self.repeat(partial(measure_once, machines)) for release, machines in self.start_releases()}
+
+    def measure_peer(self, program: str, measure_once: Callable[[], float]) -> float | None:
+        """Return None if the program is not installed."""
+        return self.repeat(measure_once) if shutil.which(program) else None
+
+    def measure_true(self, machines: Machines) -> float:
+        """Return the time of `exec -- true` in an empty directory."""
+        small = replace(machines, tree=self.tree.with_name("small"))
+        small.tree.mkdir(exist_ok=True)
+        return self.repeat(lambda: small.exec("--", "true").wall_s)
+
+    def run(self, *command: str) -> Cost:
+        return run_command(self.tree, "taskset", "-c", list_two_cores(), *command)
 
     def run_hyperqueue(self, commands: list[list[str]]) -> Cost:
-        command = [*ONLY_LOOPBACK, os.environ["HYPERQUEUE_PYTHON"], "-c", HYPERQUEUE]
+        command = ["taskset", "-c", list_two_cores(), *ONLY_LOOPBACK, get_hyperqueue_python(), "-c", HYPERQUEUE]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-        with subprocess.Popen(command, cwd=self.tree, env=self.env, text=True, **pipes) as process:
+        env = make_isolated_env(self.tree.parent)
+        with subprocess.Popen(command, cwd=self.tree, env=env, text=True, **pipes) as process:
             signals = (line for line in process.stdout if line == "ready\n")
             next(signals)
             print(json.dumps(commands), file=process.stdin, flush=True)
@@ -77,76 +111,230 @@ class Bench:
         return cost
 
 
-def measure_latency(bench: Bench) -> Iterator[Figure]:
-    peer = bench.daemons[1].client.status()["peer"]
-    for name, steps in {"submit": [], "submit with a checkout": [{"uses": "actions/checkout@v4"}]}.items():
-        job = {"runs-on": peer, "steps": [*steps, {"run": "true"}]}
-        (bench.tree / "one.yml").write_text(json.dumps({"on": "push", "jobs": {"a": job}}))
-        submit = (*bench.coterie, "submit", "--watch", "one.yml")
-        rounds = [(bench.exec("--on", peer, "true"), bench.run(*submit)) for _ in range(15)]
-        own_s, submit_s = (median(cost.wall_s for cost in costs) for costs in zip(*rounds, strict=True))
-        yield Figure(what="exec -- true", value=own_s, unit="s", goal=1.2 * submit_s, floor=submit_s, floor_is=name)
+def list_two_cores() -> str:
+    return ",".join(map(str, sorted(os.sched_getaffinity(0))[:2]))
+
+
+def get_hyperqueue_python() -> str:
+    return os.environ.get("HYPERQUEUE_PYTHON", "")
+
+
+def compare(
+    what: str, times_s: Mapping[str, float], peer: str, peer_s: float | None, goal: float | None
+) -> Iterator[Figure]:
+    """Yield a figure for each release. This version's `goal` is a multiple of the peer's time."""
+    for release, time_s in times_s.items():
+        figure = Figure(what=what if release == CURRENT else f"{what}, {release}", value=time_s, unit="s")
+        if peer_s is None:
+            yield replace(figure, note=f"{peer} is missing")
+        else:
+            yield replace(
+                figure, floor=peer_s, floor_is=peer, goal=goal * peer_s if goal and release == CURRENT else None
+            )
+
+
+def compare_with_true(
+    bench: Bench, what: str, measure_once: Callable[[Machines], float], goal: float
+) -> Iterator[Figure]:
+    for release, machines in bench.start_releases():
+        true_s = bench.measure_true(machines)
+        yield from compare(what, {release: bench.repeat(partial(measure_once, machines))}, "exec -- true", true_s, goal)
+
+
+def measure_short(bench: Bench) -> Iterator[Figure]:
+    count = bench.count(100)
+    arguments = ("--each", bench.write_list(range(count)), "echo")
+    yield from compare_with_true(bench, f"{count} short items", lambda machines: machines.exec(*arguments).wall_s, 2)
+
+
+def measure_first_line(bench: Bench) -> Iterator[Figure]:
+    count = bench.count(20_000)
+    arguments = ("--each", bench.write_list(range(count)), "echo")
+
+    def wait_for_line(machines: Machines) -> float:
+        machines.settle()
+        pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+        env, start_s = make_isolated_env(bench.tree.with_name("home")), time.monotonic()
+        with subprocess.Popen([*machines.exec_command, *arguments], cwd=bench.tree, env=env, **pipes) as process:
+            line = process.stdout.readline()
+            elapsed_s = time.monotonic() - start_s
+            process.send_signal(signal.SIGINT)  # cancels the rest of the list
+            _, errors = process.communicate()
+        assert line == b"0\n", errors.decode()
+        return elapsed_s
+
+    yield from compare_with_true(bench, f"the first line of {count:,} items", wait_for_line, 3)
 
 
 def measure_empty(bench: Bench) -> Iterator[Figure]:
-    items = list(map(str, range(EMPTY_COUNT)))
-    (bench.tree / "list").write_text("\n".join(items))
-    own = bench.exec("--each", "list", "/bin/true")
-    peers = {
-        "HyperQueue": bench.run_hyperqueue([["/bin/true", item] for item in items]),
-        "GNU parallel": bench.run("parallel", "-j2", "-k", "-a", "list", "/bin/true"),
-    }
-    for name, cost in peers.items():
-        own_ms, peer_ms = (1000 * item.cpu_s / EMPTY_COUNT for item in (own, cost))
-        yield Figure(what="an empty command: CPU", value=own_ms, unit="ms", goal=peer_ms, floor=peer_ms, floor_is=name)
+    count = bench.count(20_000)
+    what, items = f"{count:,} empty commands: CPU", bench.write_list(range(count))
+    times_s = bench.measure_releases(lambda machines: machines.exec("--each", items, "/bin/true").cpu_s)
+    xargs_s = bench.measure_peer("xargs", lambda: bench.run("xargs", "-P2", "-n1", "-a", items, "/bin/true").cpu_s)
+    yield from compare(what, times_s, "xargs", xargs_s, 2.2)
+    commands = [["/bin/true", str(item)] for item in range(count)]
+    hyperqueue_s = bench.measure_peer(get_hyperqueue_python(), lambda: bench.run_hyperqueue(commands).cpu_s)
+    yield from compare(what, times_s, "HyperQueue", hyperqueue_s, 1)
 
 
-def measure_memory(bench: Bench) -> Iterator[Figure]:
-    def find_peaks_mb(size: str) -> list[float]:
-        bench.run("time", "-f", "%M", "-o", "peak", *bench.coterie, "exec", "head", "-c", size, "/dev/urandom")
-        return [int((bench.tree / "peak").read_text()) / 1000, *map(read_peak_mb, bench.daemons)]
-
-    names = ("the command", "the first daemon", "the second daemon")
-    for name, small, large in zip(names, find_peaks_mb("100MB"), find_peaks_mb("1GB"), strict=True):
-        yield Figure(what=f"1 GB of output: memory of {name}", value=large, unit="MB", floor=small, floor_is="100 MB")
+def measure_uneven(bench: Bench) -> Iterator[Figure]:
+    items = bench.write_list([15 * bench.scale] * 4 + [0.25 * bench.scale] * 116)
+    times_s = bench.measure_releases(lambda machines: machines.exec("--each", items, "sleep").wall_s)
+    peer_s = bench.measure_peer("parallel", lambda: bench.run("parallel", "-j2", "-k", "-a", items, "sleep").wall_s)
+    yield from compare("4 long items, then 116 short ones", times_s, "GNU parallel", peer_s, 1.1)
 
 
-def measure_files(bench: Bench) -> Iterator[Figure]:
-    names = [f"{number:03}.dna" for number in range(FILE_COUNT)]
+def measure_setup(bench: Bench) -> Iterator[Figure]:
+    setup, items = f"sleep {5 * bench.scale}", bench.write_list([0.1 * bench.scale] * 200)
+    times_s = bench.measure_releases(lambda machines: machines.exec("--setup", setup, "--each", items, "sleep").wall_s)
+    script = f'{setup} && parallel -j2 -k -a "$0" sleep'
+    peer_s = bench.measure_peer("parallel", lambda: bench.run("sh", "-c", script, items).wall_s)
+    yield from compare("a set-up, and 200 items", times_s, "GNU parallel", peer_s, 1.2)
+
+
+def measure_tree(bench: Bench) -> Iterator[Figure]:
+    """A machine extracts a spare copy of the tree once it is idle, so a pause before the second run matters."""
+    count = bench.count(5_000)
+    for number in range(count):
+        path = bench.tree / f"{number // 50:03}" / f"{number:04}.txt"
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(Random(number).randbytes(TREE_FILE_BYTES // 2).hex())
+    bench.run("sh", "-ec", "git init -q; git add .; git -c user.name=me -c user.email=me@example.org commit -qm first")
+    arguments = ("--each", bench.write_list(range(bench.count(100))), "echo")
+    for release, machines in bench.start_releases():
+        true_s = bench.measure_true(machines)
+        machines.exec(*arguments)
+        for when, pause_s in (("at once", 0.0), ("after a pause", IDLE_S + 1)):
+            time_s = bench.repeat(partial(_exec_after, pause_s, machines, arguments))
+            yield from compare(f"{count:,} unchanged files, {when}", {release: time_s}, "exec -- true", true_s, 4)
+
+
+def _exec_after(pause_s: float, machines: Machines, arguments: Iterable[str]) -> float:
+    time.sleep(pause_s)
+    return machines.exec(*arguments).wall_s
+
+
+def measure_transfer(bench: Bench) -> Iterator[Figure]:
+    """rsync copies between local directories, without the encryption that the daemons use."""
+    count, inputs, outputs = bench.count(200), bench.tree / "in", bench.tree / "out"
+    inputs.mkdir()
+
+    def copy_new_files(copy: Callable[[], Cost]) -> float:
+        for number in range(count):  # no machine may have them from an earlier round
+            (inputs / f"{number:03}").write_bytes(os.urandom(5_000_000))
+        cpu_s = copy().cpu_s
+        assert len(list(outputs.glob("[0-9]*"))) == count
+        shutil.rmtree(outputs)
+        return cpu_s
+
+    arguments = ("--each-file", "in/*", "--output", "out", "cp", "{}", "out/{/}")
+    times_s = bench.measure_releases(lambda machines: copy_new_files(partial(machines.exec, *arguments)))
+    script = "rsync -a in/ ../far/; cp -r ../far ../made; rsync -a ../made/ out/; rm -r ../far ../made"
+    rsync_s = bench.measure_peer("rsync", lambda: copy_new_files(partial(bench.run, "sh", "-ec", script)))
+    what = f"{count} files of 5 MB, out and back: CPU"
+    yield from compare(what, {CURRENT: times_s[CURRENT]}, RELEASE, times_s.get(RELEASE), 0.5)
+    yield from compare(what, times_s, "rsync", rsync_s, None)
+
+
+def measure_program(bench: Bench) -> Iterator[Figure]:
+    names = [f"{number:03}.dna" for number in range(bench.count(300))]
     bases = bytes(b"ACGT"[byte % 4] for byte in range(256))
-    for name in names:
-        (bench.tree / name).write_bytes(Random(name).randbytes(1_000_000).translate(bases))
-    arguments = ("--each-file", "*.dna", "sh", "-c", COMPRESS, "sh")
-    both_s = bench.exec(*arguments).wall_s
-    peer_s = bench.run_hyperqueue([["sh", "-c", COMPRESS, "sh", name] for name in names]).wall_s
-    yield Figure(what="300 files", value=both_s, unit="s", goal=1.15 * peer_s, floor=peer_s, floor_is="HyperQueue")
-    one_s = bench.exec("--on", bench.daemons[0].data_dir.name, *arguments).wall_s
-    yield Figure(what="300 files: two machines", value=both_s, unit="s", goal=one_s / 1.8, floor=one_s, floor_is="one")
-    starts = []
 
-    def count_start(*_) -> None:
-        starts.append(None)
-        if len(starts) == FILE_COUNT // 2:
-            bench.daemons[1].kill()
+    def compress(machines: Machines) -> float:
+        for name in names:  # no machine may have them from an earlier round
+            (bench.tree / name).write_bytes(os.urandom(1_000_000).translate(bases))
+        return machines.exec("--each-file", "*.dna", "sh", "-c", COMPRESS, "sh").wall_s
 
-    with socketserver.TCPServer(("127.0.0.1", 0), count_start) as counter:
-        threading.Thread(target=counter.serve_forever, daemon=True).start()
-        script = f": </dev/tcp/127.0.0.1/{counter.server_address[1]}; {COMPRESS}"
-        killed_s = bench.exec("--each-file", "*.dna", "bash", "-c", script, "sh").wall_s
-        counter.shutdown()
-    yield Figure(what="300 files, one machine killed halfway", value=killed_s, unit="s", floor=both_s, floor_is="none")
-    yield Figure(what="300 files: repeated items", value=len(starts) - FILE_COUNT, unit="")
+    times_s = bench.measure_releases(compress)
+    commands = [["sh", "-c", COMPRESS, "sh", name] for name in names]
+    peer_s = bench.measure_peer(get_hyperqueue_python(), lambda: bench.run_hyperqueue(commands).wall_s)
+    yield from compare(f"compressing {len(names)} files of 1 MB", times_s, "HyperQueue", peer_s, 1.1)
 
 
-def measure(effort: Effort) -> Iterator[Figure]:
-    with start_two_machines() as (top, daemons):
-        bench = Bench(top, daemons)
-        yield from measure_latency(bench)
-        if effort is not Effort.QUICK:
-            yield from measure_empty(bench)
-            yield from measure_memory(bench)
-            yield from measure_files(bench)
+def measure_million(bench: Bench) -> Iterator[Figure]:
+    """Compare a list with one of a twentieth of its length. Each round has new daemons, whose peaks start low."""
+    small, large = bench.count(50_000), bench.count(1_000_000)
+    rounds = [_run_two_lists(bench, small, large) for _ in range(bench.rounds)]
+    for figures in zip(*rounds, strict=True):
+        yield sorted(figures, key=lambda figure: figure.value)[len(figures) // 2]
+
+
+def _run_two_lists(bench: Bench, small: int, large: int) -> list[Figure]:
+    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
+        client = machines.daemons[0].client
+        small_cost, small_mb = machines.exec_with_peaks("--each", bench.write_list(range(small)), "echo")
+        events_before = client.clock()["events"]
+        large_cost, large_mb = machines.exec_with_peaks("--each", bench.write_list(range(large)), "echo")
+        events = client.clock()["events"] - events_before
+    what, linear_s = f"{large:,} items", small_cost.wall_s * large / small
+    return [
+        *compare(what, {CURRENT: large_cost.wall_s}, f"at the rate of {small:,} items", linear_s, 1.1),
+        Figure(what=f"{what}: events in the clock", value=events, unit="", goal=99),
+        *_compare_peaks(what, small_mb, large_mb),
+    ]
+
+
+def _compare_peaks(what: str, small_mb: Mapping[str, float], large_mb: Mapping[str, float]) -> Iterator[Figure]:
+    for name, peak_mb in large_mb.items():
+        growth_mb, note = peak_mb - small_mb[name], f"to {peak_mb:.0f} MB"
+        yield Figure(what=f"{what}: growth of {name}", value=growth_mb, unit="MB", goal=100, note=note)
+
+
+def measure_output(bench: Bench) -> Iterator[Figure]:
+    """Compare the memory for one command's output with that for a tenth of it."""
+    sizes_mb = bench.count(100), bench.count(1000)
+    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
+        peaks_mb = [machines.exec_with_peaks("head", "-c", f"{size}MB", "/dev/urandom")[1] for size in sizes_mb]
+    yield from _compare_peaks(f"{sizes_mb[1]} MB of output", *peaks_mb)
+
+
+CASES: Final = {
+    "short": measure_short,
+    "first-line": measure_first_line,
+    "empty": measure_empty,
+    "uneven": measure_uneven,
+    "setup": measure_setup,
+    "tree": measure_tree,
+    "transfer": measure_transfer,
+    "program": measure_program,
+    "million": measure_million,
+    "output": measure_output,
+}
+
+
+def install(top: Path, with_release: bool) -> dict[str, Installation]:
+    """Compile the sources as an installer does. Otherwise, PYTHONDONTWRITEBYTECODE would double a command's time."""
+    current, release = install_versions(top, RELEASE)
+    for source in (ROOT, top / "source") if with_release else (ROOT,):
+        for name in SOURCE_DIRS:
+            compileall.compile_dir(source / name, quiet=1)
+    return {CURRENT: current, RELEASE: release} if with_release else {CURRENT: current}
+
+
+def measure(options: argparse.Namespace, effort: Effort) -> Iterator[Figure]:
+    is_quick = effort is Effort.QUICK
+    rounds = options.rounds or (1 if is_quick else ROUNDS)
+    scale = options.scale or (QUICK_SCALE if is_quick else 1.0)
+    with tempfile.TemporaryDirectory(prefix="coterie-bench-") as top:
+        installations = install(Path(top), with_release=not options.skip_release)
+        for case in options.cases or CASES:
+            with tempfile.TemporaryDirectory(dir=top) as directory:
+                for name in ("tree", "home"):
+                    Path(directory, name).mkdir()
+                for figure in CASES[case](Bench(installations, Path(directory, "tree"), rounds, scale)):
+                    yield figure if scale == 1 else replace(figure, goal=None)  # the goals are for the full sizes
+
+
+def parse_options() -> tuple[argparse.Namespace, list[str]]:
+    """Return this benchmark's options, and the arguments that all benchmarks share."""
+    parser = argparse.ArgumentParser(description=__doc__, epilog="--quick means --rounds 1 --scale 0.01.")
+    parser.add_argument("--cases", nargs="+", choices=CASES, help="default: all")
+    parser.add_argument("--rounds", type=int, help=f"report the median of this many (default: {ROUNDS})")
+    parser.add_argument("--scale", type=float, help="multiply the sizes by this, and check no goals")
+    parser.add_argument("--skip-release", action="store_true", help=f"do not measure {RELEASE}")
+    return parser.parse_known_args()
 
 
 if __name__ == "__main__":
-    main(measure)
+    own_options, shared_arguments = parse_options()
+    main(partial(measure, own_options), shared_arguments)

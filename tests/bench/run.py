@@ -67,7 +67,7 @@ BENCHES: Final = {
     "disk": "disk usage of runs",
     "state": "saving a job's state, beside restic",
     "maps": "a distributed map, beside Dask",
-    "exec": "commands for each item, beside HyperQueue and GNU parallel",
+    "exec": "commands for each item, beside xargs, GNU parallel, HyperQueue, rsync and 0.6.0",
     "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",
@@ -94,7 +94,7 @@ TIMEOUT_FACTORS: Final = {
     "repair": 6,
     "state": 3,
     "maps": 8,
-    "exec": 20,
+    "exec": 80,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
 _CAN_RUN: Final = {
