@@ -354,6 +354,8 @@ def describe_pending_work(machine: Machine) -> str | None:
         "held claims": len(scheduler.held),
         "leases": len(scheduler.leases),
         "open tasks": len(scheduler.open_tasks),
+        "open jobs of lists": len(list(scheduler.claimer.list_jobs)),
+        "lent slots": replica.local.loan.lent,
         "running tasks": len(machine.peer.steps) if machine.peer else 0,
     }
     names = [f"{count} {name}" for name, count in leftovers.items() if count]

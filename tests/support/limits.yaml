@@ -159,6 +159,9 @@ Scheduling and failover:
     Time within which a later job with a higher priority can overtake one that waits for CPUs or memory
   coterie_protocols.scheduling.claims.open_tasks:PASSED_OVER_S_MAX:
     Time for which one machine's jobs can be passed over for those of another with a higher priority
+  coterie_protocols.scheduling.lists.slotless_claimer:DISPATCHERS_MAX: Lists whose items one machine hands out
+  coterie_protocols.scheduling.lists.due_pilots:BORROWERS_MAX: Lists that share the idle slots of one machine
+  coterie_protocols.scheduling.lists.shares:TURN_S: Turn of a list on a machine that has no room for all lists
   coterie_protocols.clock.placement:LARGE_INPUT_BYTES: Smallest file whose download affects where a job runs
   coterie_protocols.scheduling.claims.transfer_delays:TURN_DELAY_S_MAX:
     Wait for a higher-ranked machine that has a free slot

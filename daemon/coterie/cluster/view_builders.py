@@ -257,6 +257,7 @@ def _build_job_view(
         pauses=pauses,
         is_tolerated=view.status == "failure" and view.spec.continue_on_error,
         is_protected=replica.finality.is_protected(run, view.spec.id),
+        is_spare=replica.runs.is_spare(run, view.spec.id),
         placement_note=explain_placement(original_claim, replica) if visible_claim and original_claim else "",
     )
 

@@ -105,6 +105,8 @@ class JobView:
     """The environments for which the job needs or has received an approval."""
     pauses: tuple[PauseView, ...] = ()
     """Set while the job is paused. A run that is placed as a whole can have several paused jobs."""
+    is_spare: bool = False
+    """Whether the job is a queued pilot of a list that does not wait for it."""
     placement_note: str = ""
     """Why a running or finished job went to its machine."""
     is_tolerated: bool = False

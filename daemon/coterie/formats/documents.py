@@ -226,6 +226,7 @@ class JobDocument(TypedDict):
     is_protected: NotRequired[bool]
     environments: NotRequired[list[str]]
     pauses: NotRequired[list[PauseDocument]]
+    is_spare: NotRequired[bool]
     placement_note: NotRequired[str]
     is_tolerated: NotRequired[bool]
     name: NotRequired[str]

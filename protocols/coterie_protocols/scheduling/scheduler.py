@@ -154,7 +154,7 @@ class Scheduler:
             if task is not None and run.get_dependents(task):
                 # A protected task also waits for its indirect dependencies.
                 affected |= {(id, item): (run, item) for item in run.protected_tasks if run.get_needs(item)}
-            if task in run.specs and is_dispatcher(run.specs[task]):
+            if task is not None and task in run.specs and is_dispatcher(run.specs[task]):
                 affected |= {(id, pilot): (run, pilot) for pilot in self._list_affected_pilots(run, task)}
         return affected
 
@@ -207,6 +207,7 @@ class Scheduler:
         # An invalidated run must not get results, because they could make it win its trigger key.
         stop_kind: StopCause = "lost" if view.status != "cancelled" else "released" if run.invalidation else "cancelled"
         self._stop_losing_claims(key, view, stop_kind, effects)
+        self.claimer.reopen_pilot(key, run, now)
         claim = view.state.claim if view.state.phase == "claimed" else None
         wait_reason = self.state.groups.get_wait_reason(run, view.spec, self.state.authority) if run.groups else ""
         if not wait_reason and view.status is None and (view.ready or claim is not None):

@@ -9,7 +9,7 @@ from coterie.cluster.views import ObstacleView
 from coterie.formats.humanize import NAMES_MAX, format_binary_size, format_names
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import COMMAND_LABEL, CONTAINERS_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL
+from coterie_protocols.names import COMMAND_LABELS, CONTAINERS_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL
 from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
@@ -17,6 +17,7 @@ from coterie_protocols.runner_labels import has_other_architecture, is_x64_label
 from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.authority.trust import get_declared_origin
 from coterie_protocols.scheduling.claims.workers import Tags, get_worker_tags, is_for_workers
+from coterie_protocols.scheduling.lists.jobs import is_dispatcher
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.task import ClaimRecord, TaskView
 from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
@@ -28,9 +29,9 @@ def find_rejections(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> tuple[
     """Return why each member with the `work` role rejects a task.
 
     The result is empty if some member may run the task, or if no member is accepting jobs at all. It is also empty for
-    worker tasks, because workers can connect at any time.
+    worker tasks, because workers can connect at any time, and for spare pilots.
     """
-    if is_for_workers(run):
+    if is_for_workers(run) or replica.runs.is_spare(run, spec.id):
         return ()
     capacity, reasons = replica.capacity, list[tuple[PeerId, str]]()
     for peer, reason in _check_workers(spec, replica, run):
@@ -169,7 +170,7 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     if reason := find_image_rejection(replica, peer, spec):
         return reason
     if not capacity.offers(peer, spec.labels):
-        if COMMAND_LABEL in spec.labels:
+        if COMMAND_LABELS.intersection(spec.labels):
             return "runs a release before 0.7.0, which does not support this job's options"
         if STATE_LABEL in spec.labels:
             return "runs a release before 0.6.0, which cannot save a job's state"
@@ -204,6 +205,8 @@ def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_reje
     """Explain why an open task has not been claimed, based on this peer's state."""
     if not view.ready:
         return ""
+    if replica.runs.is_spare(run, view.spec.id):
+        return "a spare, for a machine that becomes available"
     assert run.submission is not None, "only submitted runs are shown"
     if (tags := get_worker_tags(run.submission.op)) is not None:
         return _explain_worker_wait(tags, view, replica, run)
@@ -262,6 +265,8 @@ def _explain_busy(online: Sequence[PeerId], replica: ReplicaQueries, run: Run, t
     capacity, submission = replica.capacity, run.submission
     if capacity.is_blocked_by_isolation(at_most_once=submission.op.guarantee != "normal"):
         return "can start only while another machine is reachable"
+    if is_dispatcher(run.specs[task]):
+        return ""  # it needs no slot
     slots = capacity.count_free_slots()
     free = [peer for peer in online if slots.get(peer, 0) > 0]
     if not free:

@@ -18,7 +18,8 @@ UNSUCCESSFUL: Final = frozenset({"failure", "cancelled", "skipped"})
 
 
 def find_blocked_jobs(jobs: "Sequence[JobView]") -> "list[JobView]":
-    """Return the jobs that are waiting for something other than another job of the same run."""
+    """Return the jobs that are waiting for something other than another job of the same run. Spares are not."""
+    jobs = [job for job in jobs if not job.is_spare]
     unfinished = {name for job in jobs if job.status in ("running", *NOT_STARTED) for name in (job.id, job.job)}
     return [job for job in jobs if job.status in NOT_STARTED and unfinished.isdisjoint(job.needs)]
 

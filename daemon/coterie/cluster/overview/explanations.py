@@ -32,6 +32,6 @@ def explain_run(service: DaemonService, view: RunView) -> ExplainView:
             job["id"], job["status"], explain_waiting(job, jobs, names), find_obstacles(node, run, job["id"], free)
         )
         for job in jobs
-        if job["status"] in NOT_STARTED
+        if job["status"] in NOT_STARTED and not job.get("is_spare")
     )
     return ExplainView(view.run, tuple(islice(waiting, EXPLAINED_MAX)))

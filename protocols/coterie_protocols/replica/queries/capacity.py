@@ -148,12 +148,8 @@ class CapacityQueries:
         waiting = [task.key for task in scheduler.open_tasks if any(offers(peer, task.labels) for peer in peers)]
         remote = [key for key, lease in scheduler.leases.items() if lease.claim.author in peers and not lease.expired]
         local = [held.key for held in scheduler.held.values()] if scheduler.me in peers else []
-        running = [
-            key
-            for key in (*remote, *local)
-            if scheduler.candidates.get_kind(scheduler.me, key) is not JobKind.DISPATCHER
-        ]
-        return [*waiting, *running]
+        kinds = {key: scheduler.candidates.get_kind(scheduler.me, key) for key in (*remote, *local)}
+        return [*waiting, *(key for key, kind in kinds.items() if kind is not JobKind.DISPATCHER)]
 
     def is_blocked_by_isolation(self, *, at_most_once: bool) -> bool:
         """Return whether this peer must reach another member before it starts a task."""

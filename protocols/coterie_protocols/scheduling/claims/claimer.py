@@ -83,8 +83,6 @@ class Claimer:
         supersedes = task_state.claim.cid if task_state.claim else None
         existing = self.open_tasks.get(key) or self.list_jobs.get(key)
         has_result = self.results.get(key) is not None
-        if is_pilot(view.spec) and self.list_jobs.is_leftover(key) != has_result:
-            existing = None  # its dispatcher has ended or reopened, and the members stagger from now on
         delay = (
             0.0 if has_result else self.candidates.settings.compute_retry_delay(task_state.attempt, task_state.failures)
         )
@@ -100,10 +98,7 @@ class Claimer:
         """Open an attempt that may be claimed from `opens_at` on."""
         if run.submission is None or self._lacks_original_run(run.submission.op):
             return
-        is_finished = (
-            run.get_view(key[1], self.candidates.state.authority).status is not None
-            or self.results.get(key) is not None
-        )
+        is_finished = self.needs_no_execution(key, run)
         open_task = OpenTask(
             key=key,
             member=self.candidates.get_quota_owner(run),
@@ -138,6 +133,16 @@ class Claimer:
             open_task.may_spread, open_task.is_conditional = attempt == 1, run.specs[key[1]].conditional
             self._watch_large_inputs(open_task, run)
         self.open_tasks.add(open_task)
+
+    def needs_no_execution(self, key: TaskKey, run: Run) -> bool:
+        has_ended = run.get_view(key[1], self.candidates.state.authority).status is not None
+        return has_ended or self.results.get(key) is not None
+
+    def reopen_pilot(self, key: TaskKey, run: Run, now: float) -> None:
+        """Open a pilot anew if it has become a leftover, or has ceased to be one. The members stagger from now on."""
+        pilot = self.list_jobs.get(key) if is_pilot(run.specs[key[1]]) else None
+        if pilot is not None and self.list_jobs.is_leftover(key) != self.needs_no_execution(key, run):
+            self.open_at(now, key, run, pilot.attempt, pilot.supersedes)
 
     def _watch_large_inputs(self, open_task: OpenTask, run: Run) -> None:
         holders = find_large_inputs(self.candidates.state, run, open_task.key[1])

@@ -37,8 +37,7 @@ def find_due_pilots(claimer: Claimer, now: float) -> DuePilots:
         if key in borrowing_lists or (is_borrower and borrower_count >= BORROWERS_MAX):
             continue
         run = candidates.state.run(key[0])
-        assert run is not None, "an open task belongs to a known run"
-        if not claimer.would_accept(sample) or me in _get_failed_members(claimer, run):
+        if run is None or not claimer.would_accept(sample) or me in _get_failed_members(claimer, run):
             continue
         takers = _find_takers(claimer, run, key[1], sample)
         ranked = [rank_task(candidates, task, takers) for task in tasks.values()]

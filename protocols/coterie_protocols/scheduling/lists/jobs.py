@@ -66,8 +66,8 @@ def is_spare(run: Run, task: str, authority: Authority) -> bool:
 
     While a list has no pilot on any machine, its first open pilot is not a spare: it shows what the list waits for.
     """
-    spec = run.specs[task]
-    if not is_pilot(spec) or not run.get_view(task, authority).ready:
+    spec = run.specs.get(task)
+    if spec is None or not is_pilot(spec) or not run.get_view(task, authority).ready:
         return False
     dispatcher = find_dispatcher(run, task)
     if dispatcher is not None and run.get_view(dispatcher.id, authority).status is not None:

@@ -13,6 +13,7 @@ from coterie_protocols.scheduling.claims.open_tasks import OpenTask
 from coterie_protocols.scheduling.claims.placement import record_placement
 from coterie_protocols.scheduling.lists.jobs import JobKind, find_dispatcher
 from coterie_protocols.scheduling.lists.open_jobs import rank_task
+from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.sync.messages import DISK
 
 DISPATCHERS_MAX: Final = 16
@@ -38,23 +39,25 @@ class SlotlessClaimer:
 
     def _claim_leftovers(self, now: float) -> Iterator[Claim]:
         candidates = self.claimer.candidates
-        for tasks in [list(tasks.values()) for tasks in self.claimer.list_jobs.leftovers.values()]:
+        for (id, _), leftovers in list(self.claimer.list_jobs.leftovers.items()):
+            run, tasks = candidates.state.run(id), list(leftovers.values())
+            if run is None:
+                continue
             if candidates.is_isolated() and candidates.requires_connectivity(tasks[0].careful):
                 continue
-            delay_s = self._count_earlier_closers(tasks[0]) * candidates.settings.stagger_s
+            delay_s = self._count_earlier_closers(run, tasks[0]) * candidates.settings.stagger_s
             for task in tasks:
-                if self._is_due(task.opens_at + delay_s, now):
+                # If the dispatcher has reopened and that change is still in the backlog, the pilot needs a slot.
+                if self._is_due(task.opens_at + delay_s, now) and self.claimer.needs_no_execution(task.key, run):
                     yield self.claimer.claim(task)
 
-    def _count_earlier_closers(self, pilot: OpenTask) -> int:
+    def _count_earlier_closers(self, run: Run, pilot: OpenTask) -> int:
         """Count the online members that record the leftovers of a list before this peer does.
 
         One order applies to all pilots of the list, so that a single member records them, and no claims collide. The
         dispatcher's member is first, because it knows of the end before any other.
         """
         candidates = self.claimer.candidates
-        run = candidates.state.run(pilot.key[0])
-        assert run is not None, "an open task belongs to a known run"
         dispatcher = find_dispatcher(run, pilot.key[1])
         claim = None if dispatcher is None else run.get_view(dispatcher.id, candidates.state.authority).state.claim
         first = None if claim is None else claim.author
