@@ -11,7 +11,6 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.system.machine import compute_usable_memory
 from coterie.app.absences import Absences
 from coterie.node.ports.events import Store
 from coterie.settings.settings import Settings
@@ -23,7 +22,7 @@ from coterie.system.disk import (
     measure_headroom,
 )
 from coterie.system.gpus import detect_gpus
-from coterie.system.machine import count_cpus
+from coterie.system.machine import compute_usable_memory, count_cpus
 from coterie.system.owner_activity import is_on_battery, is_portable, read_cpu_times
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.resources import AMOUNT_MAX, MachineStatus, Resources

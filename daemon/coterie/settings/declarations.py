@@ -5,7 +5,6 @@ from typing import Annotated, Final, Literal
 
 from pydantic import Field
 
-from coterie.system.machine import compute_usable_memory
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.secret_url import is_http
 from coterie.settings.github_setting import GitHubConfig, GitHubSetting
@@ -52,7 +51,7 @@ from coterie.system.locations import (
     get_default_data_dir,
     get_default_socket,
 )
-from coterie.system.machine import count_cpus, get_machine_resources
+from coterie.system.machine import compute_usable_memory, count_cpus, get_machine_resources
 from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX
 
 SLOTS_MAX: Final = ANNOUNCED_CLAIMS_MAX

@@ -7,7 +7,6 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final
 
-from coterie.system.machine import compute_usable_memory
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.containers.engine import EngineChoice, NoEngine, find_engine
 from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR
@@ -32,7 +31,13 @@ from coterie.system.locations import (
     get_home_dir,
     list_default_config_files,
 )
-from coterie.system.machine import count_cpus, get_architecture, get_default_labels, parse_label_architecture
+from coterie.system.machine import (
+    compute_usable_memory,
+    count_cpus,
+    get_architecture,
+    get_default_labels,
+    parse_label_architecture,
+)
 from coterie_protocols.names import CONTAINERS_LABEL, INTERNET_ONLY_LABEL, OFFLINE_LABEL
 from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.runner_labels import is_firewall_label, resolve_provider_label

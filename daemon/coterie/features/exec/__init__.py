@@ -3,6 +3,8 @@
 The `command` turns its `options`, `items` and files (`tree`) into an ordinary `workflow` and its `submission`. Each job
 runs the program in `job/`, which gets the `invocation`. The command then is `watching` the run, and `delivery` writes
 its output and its `local_files`.
+
+A list is submitted and read by `lists/`, and its pilots run the `executor/`. `batches/` is for release 0.6.0.
 """
 
 from coterie.features import Command, Feature

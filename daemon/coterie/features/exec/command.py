@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option, socket_option
+from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
 
@@ -20,6 +20,7 @@ _failed_option = single_option(
     help="Write the items that did not succeed.",
 )
 _force_option = click.option("--force", is_flag=True, help="Replace output files that were changed locally.")
+_unordered_option = click.option("--unordered", is_flag=True, help="Print the items' output as they finish.")
 
 
 def _parse_quantity(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
@@ -53,7 +54,7 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 @single_option("--state", metavar="DIR", help="Save this directory until the command succeeds, to continue from.")
 @single_option("--name", metavar="NAME", help="Name the run, and pass its --state to the next one.")
 @single_option("--cron", metavar="SCHEDULE", help="Run it on this schedule, in UTC. Needs --name.")
-@single_option("--setup", metavar="COMMAND", help="A shell command that runs first, once in each job.")
+@single_option("--setup", metavar="COMMAND", help="A shell command that runs first, once on each machine.")
 @click.option("--env", multiple=True, metavar="K[=V]", help="Set a variable. Every machine can read it.")
 @click.option(
     "--secret", multiple=True, metavar="NAME", help="Set a masked variable, from your environment or `coterie secret`."
@@ -62,7 +63,12 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
     "-j", "--jobs", type=click.IntRange(1), metavar="N", help="Items at a time, in total.  [default: one for each slot]"
 )
 @single_option("--rate", callback=_parse_quantity, metavar="RATE", help="Starts in total, such as 10/s or 100/m.")
-@single_option("--batch-size", type=click.IntRange(1), metavar="N", help="Items in each job.")
+@single_option(
+    "--batch-size", type=click.IntRange(1), metavar="N", help="Let N items in a row share the --output directory."
+)
+@single_option(
+    "--max-failures", metavar="N", help="Succeed with this many failed items, such as 10 or 2%. The next stops the run."
+)
 @single_option("--retries", type=click.IntRange(0, 100), default=0, metavar="N", help="Try again after a failure.")
 @single_option(
     "--timeout", callback=_parse_quantity, metavar="TIME", help="Limit each try, such as 30s.  [default: none]"
@@ -71,6 +77,7 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 @single_option("--resume", metavar="RUN", help="Wait for a run or retry its failures, and deliver its output.")
 @_failed_option
 @_force_option
+@_unordered_option
 @click.argument("arguments", nargs=-1, metavar="-- COMMAND...")
 @click.pass_context
 def exec_command(
@@ -82,17 +89,18 @@ def exec_command(
     resume: str | None,
     failed: Path | None,
     force: bool,
+    unordered: bool,
     **values: Any,
 ) -> None:
     """Run a command on your machines, once or for each item.
 
-    The command runs in a copy of the current directory. Its standard output is printed when the run ends, in the order
-    of the items. Ctrl-C cancels the run.
+    The command runs in a copy of the current directory. The output of items is printed as it arrives, in the order of
+    the list. With --json, each item gets a record instead. Ctrl-C cancels the run.
 
     {} stands for the item, {.} for the item without its extension, {/} for its base name, and {/.} for both. Without
     any of these, the item is the last argument. No shell reads it.
     """
-    from coterie.features.exec.options import Options, parse_directory, parse_outputs
+    from coterie.features.exec.options import FailureLimit, Options, parse_directory, parse_outputs
     from coterie.features.exec.outcome import DeliveryOptions
     from coterie.features.exec.records import Destination
     from coterie.features.exec.session import Session
@@ -100,13 +108,16 @@ def exec_command(
     outputs = parse_outputs(values.pop("outputs"))
     if values["state"] is not None:
         values["state"] = parse_directory("--state", values["state"])
+    if values["max_failures"] is not None:
+        values["max_failures"] = FailureLimit.parse(values["max_failures"])
     options = Options(outputs=outputs, **values)
     if resume is None:
         options.check()
     elif any(values.values()):
         raise UserError("--resume keeps the run's command and options", "to change them, use --failed and a new --each")
-    _check_delivery(as_json, failed, is_waiting=not detach and not options.cron)
-    delivery = DeliveryOptions(Destination(os.getcwd(), outputs), force, failed)
+    is_waiting = not detach and not options.cron
+    _check_delivery(failed, unordered, is_waiting=is_waiting)
+    delivery = DeliveryOptions(Destination(os.getcwd(), outputs), force, failed, unordered, as_json and is_waiting)
     with _open_scratch() as scratch:
         session = Session(get_client(socket), delivery, detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)
@@ -114,37 +125,41 @@ def exec_command(
 
 
 @click.command("output", epilog="Example:  coterie output prices > prices.jsonl")
-@socket_option
+@daemon_options
 @click.option("--follow", "-f", is_flag=True, help="Wait for a run that has not finished, and show its log.")
 @click.option(
     "--output", "outputs", multiple=True, metavar="DIR", help="Write this --output directory of the run here."
 )
 @_failed_option
 @_force_option
+@_unordered_option
 @click.argument("target", required=False, metavar="[RUN|NAME]", callback=reject_empty, shell_complete=complete_run)
 @click.pass_context
 def output_command(
     context: click.Context,
     /,
     socket: Path | None,
+    as_json: bool,
     follow: bool,
     outputs: tuple[str, ...],
     failed: Path | None,
     force: bool,
+    unordered: bool,
     target: str | None,
 ) -> None:
     """Print a command's output, and write its files.
 
     Reads a run of `coterie exec`, by default this machine's newest, and never starts or cancels a job. Exits with the
-    command's code, or with 75 if the run has not finished.
+    command's code, or with 75 if the run has not finished. Of a list, it then delivers the items that have. With
+    --json, each item gets a record with its machine, tries, time, exit code and output.
     """
     from coterie.features.exec.options import parse_outputs
     from coterie.features.exec.outcome import DeliveryOptions
     from coterie.features.exec.records import Destination
     from coterie.features.exec.session import Session
 
-    _check_delivery(as_json=False, failed=failed, is_waiting=True)
-    delivery = DeliveryOptions(Destination(os.getcwd(), parse_outputs(outputs)), force, failed)
+    _check_delivery(failed, unordered, is_waiting=True)
+    delivery = DeliveryOptions(Destination(os.getcwd(), parse_outputs(outputs)), force, failed, unordered, as_json)
     with _open_scratch() as scratch:
         session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
         code = session.read(target, follow=follow)
@@ -163,9 +178,9 @@ def _open_scratch() -> Generator[Path]:
         raise UserError(f"cannot use {error.filename or 'a file'}: {error.strerror}") from None
 
 
-def _check_delivery(as_json: bool, failed: Path | None, *, is_waiting: bool) -> None:
-    if as_json and is_waiting:
-        raise UserError("--json needs --detach or --cron, because standard output is the command's", "omit it")
+def _check_delivery(failed: Path | None, unordered: bool, *, is_waiting: bool) -> None:
+    if unordered and not is_waiting:
+        raise UserError("--unordered applies to the output of the run", "use it later, with `coterie output`")
     if failed is not None and not is_waiting:
         raise UserError("--failed needs the end of the run", "use it later, with `coterie output`")
     if failed is not None and not failed.parent.is_dir():

@@ -14,7 +14,7 @@ from coterie.features.exec.invocation import STDOUT_MEMBER
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.standard_output import StandardOutput
 from coterie.formats.file_archive import CHUNK_BYTES
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
     from coterie.engine.distributed.stored_results import ItemRow
@@ -41,7 +41,7 @@ class Delivery:
         """Explain damaged archives, and finish what has been written however the block ends."""
         try:
             yield
-        except (BadZipFile, zlib.error, EOFError, KeyError, ValueError, TypeError) as error:
+        except (BadMessage, BadZipFile, zlib.error, EOFError, KeyError, ValueError, TypeError) as error:
             raise UserError(
                 f"the run's output is damaged: {error}", f"run it again: coterie rerun {self.run}"
             ) from None

@@ -46,9 +46,20 @@ def count_slots(machines: "Sequence[MemberDocument]", labels: Sequence[str]) -> 
 def name_outdated(machines: "Sequence[MemberDocument]") -> str:
     """Name the machines that would take a command now, if none of them reads version 2 of its formats."""
     available = [member for member in machines if member["slots"] and not _is_away(member)] or machines
-    if any(member.get("version", "") not in (*OLDER_RELEASES, "0.6") for member in available):
-        return ""
-    return ", ".join(member["name"] for member in available)
+    return ", ".join(member["name"] for member in available) if all(map(_is_outdated, available)) else ""
+
+
+def explain_batches(members: "Sequence[MemberDocument]", machines: "Sequence[MemberDocument]") -> str:
+    """Return why a list cannot use the queue, or an empty string."""
+    if own := [member["name"] for member in members if member["state"] == "self" and _is_outdated(member)]:
+        return f"the daemon of {own[0]}, through which the results would be read, has a release before 0.7.0"
+    online = [member for member in machines if not _is_away(member)]
+    names = name_outdated(online)
+    return f"the machines that can run this now have a release before 0.7.0: {names}" if names else ""
+
+
+def _is_outdated(member: "MemberDocument") -> bool:
+    return member.get("version", "") in (*OLDER_RELEASES, "0.6")
 
 
 def _is_away(member: "MemberDocument") -> bool:

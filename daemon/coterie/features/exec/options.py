@@ -4,6 +4,7 @@ import os
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from fractions import Fraction
 from pathlib import Path, PurePosixPath
 from typing import Final
 
@@ -13,6 +14,25 @@ from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
 
 _SHELLS: Final = frozenset({"sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "fish", "csh", "tcsh"})
 _SHELL_HINT: Final = """pass the item as an argument: sh -c 'wc -l "$1"' sh {}"""
+
+
+@dataclass(frozen=True, slots=True)
+class FailureLimit:
+    """The value of `--max-failures`."""
+
+    number: Fraction
+    is_percentage: bool
+
+    @classmethod
+    def parse(cls, text: str) -> "FailureLimit":
+        """Raise UserError."""
+        match = re.fullmatch(r"([0-9]{1,9})|([0-9]{1,3}(?:\.[0-9]{1,9})?) ?%", text.strip())
+        if match is None or Fraction(match[2] or 0) > 100:
+            raise UserError(f"--max-failures cannot be {text!r}", "use a number or a percentage, such as 10 or 2%")
+        return cls(Fraction(match[1] or match[2]), is_percentage=match[2] is not None)
+
+    def resolve(self, total: int) -> int:
+        return int(self.number * total / 100 if self.is_percentage else self.number)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +57,7 @@ class Options:
     retries: int
     timeout: float | None
     stdin: bool = False
+    max_failures: FailureLimit | None = None
 
     @property
     def has_items(self) -> bool:
@@ -58,8 +79,9 @@ class Options:
             raise UserError("--stdin is for one command that runs once", "put the input in a file, or use --each -")
         if self.has_items:
             _require_items_as_data(self.arguments)
-        elif self.jobs or self.rate or self.batch_size:
-            raise UserError("--jobs, --rate and --batch-size apply to items", "add --each or --each-file")
+        elif self.jobs or self.rate or self.batch_size or self.max_failures:
+            names = "--jobs, --rate, --batch-size and --max-failures"
+            raise UserError(f"{names} apply to items", "add --each or --each-file")
 
 
 def _require_items_as_data(arguments: Sequence[str]) -> None:

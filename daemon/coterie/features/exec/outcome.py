@@ -29,8 +29,18 @@ class DeliveryOptions:
     destination: Destination
     force: bool
     failed_file: Path | None
+    is_unordered: bool = False
+    as_json: bool = False
+    """Whether to print a record for each item of a list, instead of its output."""
     shown: ShownOutput = field(default_factory=ShownOutput)
     """What one command has printed while it ran, which its delivery must not repeat."""
+
+    @property
+    def list_options(self) -> str:
+        """The options in use that only a list on the queue supports."""
+        return " and ".join(
+            name for name, value in (("--json", self.as_json), ("--unordered", self.is_unordered)) if value
+        )
 
 
 def format_resume(run: str) -> str:
@@ -82,7 +92,7 @@ def _deliver(delivery: "Delivery", shown: ShownOutput) -> "list[Failure]":
         return deliver_batches(delivery)
 
 
-def _print_some(lines: Sequence[str], total: int = 0) -> None:
+def print_some(lines: Sequence[str], total: int = 0) -> None:
     """`total` is the number of all lines, if `lines` has only the first."""
     total = max(total, len(lines))
     for line in lines[:LISTED_MAX]:
@@ -99,7 +109,7 @@ def _format_notes(names: "Notes") -> str:
 
 def report_files(files: "LocalFiles", run: "RunDocument") -> bool:
     """Return whether all were written."""
-    _print_some([f"error: {problem}" for problem in files.problems], files.problems.total)
+    print_some([f"error: {problem}" for problem in files.problems], files.problems.total)
     has_failed = run["status"] != "success"
     output = format_output(run["run"])
     if files.replaced and has_failed:
@@ -120,8 +130,8 @@ def report_files(files: "LocalFiles", run: "RunDocument") -> bool:
 
 def _report_failures(run: "RunDocument", failures: "Sequence[Failure]") -> None:
     failed = [failure for failure in failures if failure.row.state != "unfinished"]
-    _print_some([f"failed: {failure.item[:TEXT_CHARS_MAX]}: {failure.row.error}" for failure in failed])
-    _print_some([f"error: {problem}" for problem in _list_job_problems(run)])
+    print_some([f"failed: {failure.item[:TEXT_CHARS_MAX]}: {failure.row.error}" for failure in failed])
+    print_some([f"error: {problem}" for problem in _list_job_problems(run)])
     if failed:
         print_message(f"{format_count(len(failed), 'item')} failed")
     if len(failures) > len(failed):

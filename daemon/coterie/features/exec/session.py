@@ -2,7 +2,9 @@
 
 import os
 import threading
+from collections.abc import Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -11,12 +13,13 @@ from coterie.cli.render.output import print_for_scripts, print_json, print_messa
 from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
 from coterie.features.exec.independence import secure_inputs
+from coterie.features.exec.invocation import STEP
 from coterie.features.exec.options import Options
 from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output, format_resume
 from coterie.features.exec.records import Destination, read_record, write_record
 from coterie.features.exec.watching import is_stopping, wait_for_run, wait_until_stopped
 from coterie_protocols.errors import NotFound, TryLater, UserError
-from coterie_protocols.names import RUN_CHARS_SHOWN
+from coterie_protocols.names import DISPATCHER_LABEL, RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecRunDocument
@@ -48,6 +51,8 @@ class Session:
         from coterie.features.exec.submission import Submission
 
         submission = Submission(self.client, options, self.scratch)
+        if self.delivery.list_options:
+            submission.require_queue(self.delivery.list_options)
         if options.has_items and not submission.items:
             print_message("the list has no items, so nothing was started")
             if self.delivery.failed_file is not None:
@@ -82,9 +87,11 @@ class Session:
         named = self._find_named(target)
         found = named or self._find_run(target)
         run = self.client.run(found["run"])
-        if named is None and run["status"] in ("failure", "cancelled"):
+        self._check_list_options(run)
+        has_tolerated = run["status"] == "success" and _has_queue(run) and run["maps"][0]["failed"]
+        if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
             wait_until_stopped(self.client, run)
-            run = self.client.rerun(run["run"], {"failed": True})
+            run = self.client.rerun(run["run"], {"failed": True, "job": STEP if _has_queue(run) else None})
         delivery = replace(self.delivery, destination=self._find_destination(found))
         return replace(self, delivery=delivery)._finish(run)
 
@@ -92,15 +99,35 @@ class Session:
         """Deliver a run. This changes nothing in the coterie, so Ctrl-C does not cancel the run either."""
         found = self._find(target)
         run = self.client.run(found["run"])
-        short_id = run["run"][:RUN_CHARS_SHOWN]
+        self._check_list_options(run)
+        if _has_queue(run):
+            delivery = replace(self.delivery, destination=self._find_destination(found))
+            return replace(self, delivery=delivery)._read_list(run, is_named=target is not None, follow=follow)
         if follow:
             run = wait_for_run(self.client, run["run"], self.delivery.shown)
-        if run["status"] not in RUN_FINISHED or is_stopping(run):
-            raise TryLater(f"run {short_id} has not finished", f"to wait for it: {format_output(short_id)} --follow")
-        if target is None or run["status"] != "success":
-            print_message(f"run {short_id} ({run['workflow']}): {run['status']}; for its log: coterie logs {short_id}")
+        _require_finished(run)
+        _introduce(run, is_named=target is not None)
         delivery = replace(self.delivery, destination=self._find_destination(found))
         return conclude(self.client, run, delivery, self.scratch)
+
+    def _read_list(self, run: "RunDocument", *, is_named: bool, follow: bool) -> int:
+        from coterie.features.exec.lists.following import ListDelivery
+
+        with ListDelivery(self.client, run["run"], self.delivery, self.scratch) as results:
+            if follow:
+                run = results.follow()
+            if not _has_finished(run):
+                results.deliver_rest()
+                results.report_files(run)
+            _require_finished(run)
+            _introduce(run, is_named=is_named)
+            return results.conclude(run)
+
+    def _check_list_options(self, run: "RunDocument") -> None:
+        if self.delivery.list_options and not _has_queue(run):
+            raise UserError(
+                f"{self.delivery.list_options} can be used only for a list that machines of 0.7.0 have run", "omit it"
+            )
 
     def _find(self, target: str | None) -> "ExecRunDocument":
         if target is None:
@@ -148,17 +175,48 @@ class Session:
                 print_for_scripts(run_id)
             print_success(f"submitted the command; for its output: {format_output(run_id)} --follow")
             return 0
+        if not _has_queue(run):
+            wait = partial(wait_for_run, self.client, run_id, self.delivery.shown)
+            return self._attend(run_id, wait, lambda run: conclude(self.client, run, self.delivery, self.scratch))
+        from coterie.features.exec.lists.following import ListDelivery
+
+        with ListDelivery(self.client, run_id, self.delivery, self.scratch) as results:
+            return self._attend(run_id, results.follow, results.conclude)
+
+    def _attend(self, run_id: str, wait: "Callable[[], RunDocument]", deliver: "Callable[[RunDocument], int]") -> int:
+        """Wait for a run, which Ctrl-C cancels, and deliver it."""
         try:
             print_message(f"waiting for run {run_id[:RUN_CHARS_SHOWN]}")
-            run = wait_for_run(self.client, run_id, self.delivery.shown)
+            run = wait()
         except KeyboardInterrupt:
             self.client.cancel(run_id, "it was interrupted")
             print_message(f"cancelled; to continue: {format_resume(run_id)}")
             if self.delivery.failed_file is not None:  # its list is of use only with the other items' output
-                run = wait_until_stopped(self.client, self.client.run(run_id))
-                conclude(self.client, run, self.delivery, self.scratch)
+                deliver(wait_until_stopped(self.client, self.client.run(run_id)))
+            else:
+                print_message(f"for what has finished: {format_output(run_id)}")
             return INTERRUPTED
         except UserError as error:
             error.hint = f"the run continues; for its output: {format_output(run_id)} --follow"
             raise
-        return conclude(self.client, run, self.delivery, self.scratch)
+        return deliver(run)
+
+
+def _has_queue(run: "RunDocument") -> bool:
+    return DISPATCHER_LABEL in run["jobs"][0]["labels"]
+
+
+def _has_finished(run: "RunDocument") -> bool:
+    return run["status"] in RUN_FINISHED and not is_stopping(run)
+
+
+def _require_finished(run: "RunDocument") -> None:
+    if not _has_finished(run):
+        short_id = run["run"][:RUN_CHARS_SHOWN]
+        raise TryLater(f"run {short_id} has not finished", f"to wait for it: {format_output(short_id)} --follow")
+
+
+def _introduce(run: "RunDocument", *, is_named: bool) -> None:
+    if not is_named or run["status"] != "success":
+        short_id = run["run"][:RUN_CHARS_SHOWN]
+        print_message(f"run {short_id} ({run['workflow']}): {run['status']}; for its log: coterie logs {short_id}")

@@ -13,22 +13,21 @@ from coterie.cli.runs.recorded_names import fetch_recorded_names
 from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
-from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits, divide, name_batch
 from coterie.features.exec.invocation import (
     PLACEHOLDER,
     SEED_ARTIFACT,
-    STEP,
     Invocation,
-    name_inputs,
     name_workflow_file,
 )
 from coterie.features.exec.items import read_items, require_item_count
-from coterie.features.exec.machines import count_slots, name_outdated, resolve_labels, select_machines
+from coterie.features.exec.machines import count_slots, explain_batches, name_outdated, resolve_labels, select_machines
 from coterie.features.exec.options import Options, is_within
 from coterie.features.exec.standard_input import upload_stdin
-from coterie.features.exec.tree import LocalTree, append_to_source, open_zip
-from coterie.features.exec.workflow import SCHEDULED_ITEMS_DIR, WorkflowBuilder
+from coterie.features.exec.tree import LocalTree
+from coterie.features.exec.uploads import Uploads
+from coterie.features.exec.workflow import WorkflowBuilder
 from coterie_protocols.errors import UserError, format_truncated_list
+from coterie_protocols.resources import parse_request
 
 if TYPE_CHECKING:
     from coterie.formats.documents import NamedStateDocument
@@ -40,10 +39,8 @@ class Submission:
     def __init__(self, client: Client, options: Options, scratch: Path) -> None:
         self._client = client
         self._options = options
-        self._source = scratch / "source.tar"
-        self._archive = scratch / "input.zip"
-        self._artifacts: dict[str, str] = {}
         self._tree = LocalTree(options.outputs, options.state)
+        self._uploads = Uploads(client, self._tree, scratch)
         self._included = self._tree.match_files("--include", options.include)
         self._files = self._tree.match_files("--each-file", options.each_file)
         require_item_count(self._files)
@@ -55,13 +52,23 @@ class Submission:
         machines = select_machines(members, labels, options.on)
         self._slots = count_slots(machines, labels)
         self._outdated = name_outdated(machines)
+        self._machine_count = len(machines)
+        self._batch_reason = explain_batches(members, machines)
         _check_release(options, self._outdated)
+        if options.max_failures:
+            self.require_queue("--max-failures")
         _warn_about_discarded_state(options)
         self._secret_fields = _read_secrets(client, options.secret)
         secrets = [text.partition("=")[0] for text in options.secret]
         self._builder = WorkflowBuilder(
             self._build_invocation(), labels, secrets, options.name or "", _read_crons(options)
         )
+
+    def require_queue(self, option: str) -> None:
+        if not self._options.has_items:
+            raise UserError(f"{option} cannot be used to wait for one command", "add --each or --each-file, or omit it")
+        if self._batch_reason:
+            raise UserError(f"{option} cannot be used, because {self._batch_reason}", "upgrade, or omit it")
 
     def _build_invocation(self) -> Invocation:
         options = self._options
@@ -83,13 +90,13 @@ class Submission:
         )
 
     def upload(self) -> dict[str, Any]:
-        if self._options.cron:
-            self._tree.pack_source(self._source, [*self._included, *self._files], ())
+        if not self._options.has_items:
+            self._pack_source()
+            text = self._upload_seed()
         else:
-            self._tree.pack_source(self._source, self._included, self._files)
-        text = self._upload_items() if self._options.has_items else self._upload_seed()
+            text = self._upload_batches() if self._batch_reason else self._upload_list()
         if self._options.stdin:
-            self._artifacts |= upload_stdin(self._client, self._archive.parent)
+            self._uploads.artifacts.update(upload_stdin(self._client, self._uploads.scratch))
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
         if not self._options.cron:
             git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies
@@ -97,41 +104,40 @@ class Submission:
             "file": name_workflow_file(self._builder.name),
             "text": text,
             "git": git.to_map(),
-            **self._client.send_source(self._source),
-            "artifacts": self._artifacts,
+            **self._client.send_source(self._uploads.source),
+            "artifacts": self._uploads.artifacts,
             **self._secret_fields,
         }
 
-    def _upload_archive(self, name: str) -> None:
-        self._artifacts[name] = self._client.put_blob(self._archive, "/v1/exec/inputs")["cid"]
-
-    def _divide(self) -> Division:
-        options = self._options
-        limits = MapLimits(self._slots, BATCHES_MAX)
-        division = divide(len(self.items), limits, options.jobs or 0, options.batch_size or 0, options.rate or 0.0)
-        if options.batch_size and division.sizes[0] > options.batch_size:
-            print_message(
-                f"--batch-size is raised to {division.sizes[0]}, because a run has at most {BATCHES_MAX} batches"
-            )
-        return division
-
-    def _upload_items(self) -> str:
+    def _upload_list(self) -> str:
         """Return the workflow."""
-        from coterie.engine.distributed.stored_results import encode_items, name_items
+        from coterie.features.exec.lists.inputs import InputPacker, measure_inputs
+        from coterie.features.exec.lists.submission import Fleet, build_plan, build_workflow, upload_list
+        from coterie.features.items.plan import Item
 
-        division = self._divide()
-        text = self._builder.build_map(division)
-        if self._options.cron:
-            append_to_source(self._source, SCHEDULED_ITEMS_DIR, encode_items(self.items, division))
-            return text
-        with open_zip(self._archive) as archive:
-            for name, content in encode_items(self.items, division):
-                archive.writestr(name, content)
-        self._upload_archive(name_items(STEP))
-        for batch in range(len(division.sizes)) if self._files else ():
-            self._tree.pack_files(self._archive, (self._files[index] for index in division.list_indexes(batch)))
-            self._upload_archive(name_inputs(name_batch(batch)))
+        uploads = self._uploads
+        fleet = Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._builder.labels)))
+        plan = build_plan(self._options, len(self.items), fleet)
+        text = build_workflow(self._builder, plan, fleet)
+        has_inputs = self._builder.invocation.has_input_files
+        packer = InputPacker(uploads, measure_inputs(self._tree, self._files)) if has_inputs else None
+        in_tree = self._pack_source()
+        items = packer.pack(self._files, in_tree) if packer else map(Item, self.items)
+        upload_list(uploads, plan, items, packer, is_scheduled=bool(self._options.cron))
         return text
+
+    def _upload_batches(self) -> str:
+        """Return the workflow."""
+        from coterie.features.exec.batches.submission import upload_batches
+
+        self._pack_source()
+        return upload_batches(self._uploads, self._builder, self._options, list(self.items), self._files, self._slots)
+
+    def _pack_source(self) -> set[str]:
+        """Return the files of items that are in the source tree although they could travel separately."""
+        if self._options.cron:
+            return self._tree.pack_source(self._uploads.source, [*self._included, *self._files], ())
+        return self._tree.pack_source(self._uploads.source, self._included, self._files)
 
     def _upload_seed(self) -> str:
         """Return the workflow."""
@@ -147,16 +153,16 @@ class Submission:
         elif has_seed:
             _warn_about_private_seed(directory)
             self._pack_seed(state)
-            self._upload_archive(SEED_ARTIFACT)
+            self._uploads.add_artifact(SEED_ARTIFACT, self._uploads.archive)
         return text
 
     def _pack_seed(self, state: str) -> None:
         from coterie.features.exec.seed import pack_seed  # slow to import
 
         if self._outdated:
-            self._tree.pack_files(self._archive, self._tree.list_files(state))
+            self._tree.pack_files(self._uploads.archive, self._tree.list_files(state))
         else:
-            pack_seed(Path(state), self._archive)
+            pack_seed(Path(state), self._uploads.archive)
 
 
 def _check_release(options: Options, outdated: str) -> None:

@@ -39,7 +39,7 @@ _SAVE: Final = re.compile(r"State (\S+ )?saved: ")
 def wait_for_run(client: Client, run: str, shown: ShownOutput) -> "RunDocument":
     """If standard output is a terminal, `shown` gets that of one command as it runs."""
     follower = RunFollower(client, run)
-    display = _Display(client, shown)
+    display = Display(client, shown)
     version = 0
     try:
         while True:
@@ -69,7 +69,7 @@ def wait_until_stopped(client: Client, run: "RunDocument") -> "RunDocument":
     return run
 
 
-class _Display:
+class Display:
     def __init__(self, client: Client, shown: ShownOutput) -> None:
         self._client = client
         self._shown = shown

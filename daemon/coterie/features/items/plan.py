@@ -38,7 +38,7 @@ class Plan:
     failures_max: int | None = None
     """How many items may fail. Without a limit, every item is tried, and any failure fails the run."""
     reservations: int = 0
-    """With resource labels, how many pilots fit on the machines. Tries share a reservation only if `jobs` is greater."""
+    """With resource labels, how many pilots fit on the machines. Tries share one only if `jobs` is greater."""
     pack_starts: tuple[int, ...] = ()
     """The first item of each pack of input files."""
     version: int = VERSION

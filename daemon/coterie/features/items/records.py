@@ -31,8 +31,8 @@ class Row(NamedTuple):
     """What is known about the last try of an item.
 
     A small output follows the row: first `stdout_size` bytes of standard output, and then the contents of `files`.
-    Otherwise, it is in the zip archive `parts`, where the standard output starts at `stdout_offset`. The rows of a group
-    share an archive, whose files count as those of the row that `has_archived_files`.
+    Otherwise, it is in the zip archive `parts`, where the standard output starts at `stdout_offset`. The rows of a
+    group share an archive, whose files count as those of the row that `has_archived_files`.
     """
 
     position: int

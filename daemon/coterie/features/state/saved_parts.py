@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 from typing import Final
 
 import trio
@@ -36,7 +35,7 @@ class KeptParts:
         return parts
 
     async def save(self, parts: Sequence[bytes]) -> None:
-        await self.keeper.save(partial(trio.to_thread.run_sync, _write_parts, parts))
+        await self.keeper.save(lambda database: trio.to_thread.run_sync(_write_parts, parts, database))
 
 
 def _write_parts(parts: Sequence[bytes], database: StateDatabase) -> Snapshot:

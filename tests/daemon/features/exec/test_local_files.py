@@ -100,7 +100,8 @@ def replace_and_die(*arguments, replace=os.replace, **keywords):
     os.kill(os.getpid(), 9)
 
 os.replace = replace_and_die
-LocalFiles(Destination(sys.argv[1], ["out"]), False).write(FileEntry("out/db", 0o100644, 0, 6), io.BytesIO(b"second"), 1)
+LocalFiles(Destination(sys.argv[1], ["out"]), False).write(FileEntry("out/db", 0o100644, 0, 6), io.BytesIO(b"second"),
+1)
 """
 
 

@@ -1,4 +1,4 @@
-"""Usage: python -m coterie.features.exec.job (seed | seed-tree | single | store | batch NUMBER | gather)
+"""Usage: python -m coterie.features.exec.job (seed | seed-tree | single | store | executor | batch NUMBER | gather)
 
 Each role imports only what it needs, because a single command waits for this program to start.
 """
@@ -25,7 +25,7 @@ def _run_role(arguments: list[str]) -> int:
             extract_inputs(SEED_ARTIFACT)
             return 0
         case ["gather"]:
-            from coterie.features.exec.job.batch import gather
+            from coterie.features.exec.batches.job import gather
 
             return gather(temporary, output)
     invocation = Invocation.decode(os.environ.pop(INVOCATION_VARIABLE))
@@ -39,10 +39,14 @@ def _run_role(arguments: list[str]) -> int:
             from coterie.features.exec.job.single import store_output
 
             store_output(invocation, SavedCapture(temporary).list_segments())
+        case ["executor"]:
+            from coterie.features.exec.executor.main import run_executor
+
+            return run_executor(invocation, temporary)
         case ["single"]:
             return _run_single(Launcher(invocation), temporary, output)
         case _:
-            from coterie.features.exec.job.batch import run_batch
+            from coterie.features.exec.batches.job import run_batch
 
             with Launcher(invocation) as launcher:
                 return run_batch(launcher, int(arguments[1]) - 1, temporary, output)

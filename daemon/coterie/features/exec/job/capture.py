@@ -30,13 +30,14 @@ class Capture(Protocol):
 
 
 class FileCapture:
-    """Implements `Capture` for a command without state, whose tries each start over."""
+    """Implements `Capture` for a command without state, whose tries each start over at the offset `start`."""
 
-    def __init__(self, file: IO[bytes]) -> None:
+    def __init__(self, file: IO[bytes], start: int = 0) -> None:
         self._file = file
+        self._start = start
 
     def begin_try(self) -> tuple[int, int]:
-        self._file.seek(0)
+        self._file.seek(self._start)
         self._file.truncate()
         return os.pipe()
 

@@ -1,27 +1,29 @@
 """Starts the user's commands, with their standard output in a file and their standard error in the log."""
 
+import errno
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from coterie.actions.sandbox.processes.process_table import is_group_alive, try_signal
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.capture import Capture
 from coterie.features.exec.job.error_lines import ErrorLines, write_log
-from coterie.features.exec.job.running_command import Copy, RunningCommand
-from coterie_protocols.backoff import compute_backoff
+from coterie.features.exec.job.running_command import LINGER_S, Copy, RunningCommand
 from coterie_protocols.errors import UserError
 
-RETRY_S_MIN: Final = 0.5
-RETRY_S_MAX: Final = 30.0
 TIMED_OUT: Final = 124
 CANNOT_EXECUTE: Final = 126
 NOT_FOUND: Final = 127
 SIGNAL_BASE: Final = 128
+KILLED: Final = SIGNAL_BASE + signal.SIGKILL
+LEFTOVER_POLL_S: Final = 0.01
 _CRASH_SIGNALS: Final = (signal.SIGKILL, signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGFPE)
 
 
@@ -34,6 +36,8 @@ class Exit(NamedTuple):
     """Whether the process has given the code, and not the launcher."""
     has_left_writer: bool = False
     """Whether a child still had the command's standard output when it had ended."""
+    is_machines_fault: bool = False
+    """Whether the program could not be started for a reason that has nothing to do with its arguments."""
 
     @property
     def error(self) -> str:
@@ -42,8 +46,18 @@ class Exit(NamedTuple):
         return ": ".join(filter(None, (f"exit code {self.code}", self.cause)))
 
 
-def compute_retry_delay(failures: int) -> float:
-    return compute_backoff(failures - 1, RETRY_S_MIN, RETRY_S_MAX)
+class Surroundings(NamedTuple):
+    """Where a try runs, if not in the checkout, and what else can end it."""
+
+    top: Path | None = None
+    """Stands for the source tree."""
+    find_excess: Callable[[int], str] = lambda _: ""
+    """Takes the leader of the try's session, and returns why to kill it."""
+    ends_leftovers: bool = False
+    """Whether to kill the processes that outlive the command, which could write into the next try's directories."""
+
+
+_PLAIN: Final = Surroundings()
 
 
 class Launcher:
@@ -53,11 +67,15 @@ class Launcher:
         self.invocation = invocation
         self.directory = Path(invocation.directory).absolute()
         self.is_stopping = False
+        self._top = Path.cwd()
         self._token = os.urandom(16).hex()
 
-    def __enter__(self) -> Self:
+    def prepare(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
         os.environ.update({"PWD": str(self.directory), **self.invocation.env})
+
+    def __enter__(self) -> Self:
+        self.prepare()
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, self._stop)
         write_log(f"::stop-commands::{self._token}")
@@ -74,11 +92,17 @@ class Launcher:
         if setup and (code := subprocess.call(["sh", "-c", setup], cwd=self.directory, stderr=subprocess.STDOUT)):
             raise UserError(f"the --setup command failed with exit code {code}")
 
-    def run(self, arguments: Sequence[str], capture: Capture, stdin: Path = Path(os.devnull)) -> Exit:
+    def run(
+        self,
+        arguments: Sequence[str],
+        capture: Capture,
+        stdin: Path = Path(os.devnull),
+        surroundings: Surroundings = _PLAIN,
+    ) -> Exit:
         read_end, write_end = capture.begin_try()
         try:
             try:
-                process = self._start(arguments, stdin, write_end)
+                process = self._start(arguments, stdin, write_end, surroundings.top or self._top)
             except OSError as error:
                 capture.end_try(is_clean=True)
                 return _report_start_failure(arguments[0], error)
@@ -86,36 +110,56 @@ class Launcher:
                 os.close(write_end)
             with process:
                 try:
-                    return self._supervise(process, read_end, capture)
+                    ended = self._supervise(process, read_end, capture, surroundings.find_excess)
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
+            if surroundings.ends_leftovers and _kill_leftovers(process.pid):
+                return ended._replace(has_left_writer=True)
+            return ended
         finally:
             os.close(read_end)
 
-    def _start(self, arguments: Sequence[str], stdin: Path, stdout: int) -> "subprocess.Popen[bytes]":
+    def _start(self, arguments: Sequence[str], stdin: Path, stdout: int, top: Path) -> "subprocess.Popen[bytes]":
+        directory = self.directory
+        variables = None
+        if top != self._top:
+            directory = top / self.invocation.directory
+            variables = {**os.environ, "PWD": str(directory), "GITHUB_WORKSPACE": str(top)}
         with stdin.open("rb", buffering=0) as file:
             return subprocess.Popen(
                 arguments,
                 0,
-                cwd=self.directory,
+                cwd=directory,
+                env=variables,
                 stdin=file,
                 stdout=stdout,
                 stderr=subprocess.PIPE,
                 start_new_session=True,
             )
 
-    def _supervise(self, process: "subprocess.Popen[bytes]", stdout: int, capture: Capture) -> Exit:
+    def _supervise(
+        self, process: "subprocess.Popen[bytes]", stdout: int, capture: Capture, find_excess: Callable[[int], str]
+    ) -> Exit:
         assert process.stderr is not None
         errors = ErrorLines()
         pipes: dict[int, Copy] = {stdout: capture.copy, process.stderr.fileno(): errors.copy}
+        excess = ""
+
+        def is_interrupted() -> bool:
+            nonlocal excess
+            excess = find_excess(process.pid)
+            return self.is_stopping or bool(excess)
+
         with closing(RunningCommand(process.pid, pipes)) as command:
-            has_exited = command.wait(self.invocation.timeout_s or inf, lambda: self.is_stopping)
-            is_timeout = not has_exited and not self.is_stopping
-            is_in_time = has_exited or command.stop(capture.prepare_stop(is_timeout=is_timeout))
+            has_exited = command.wait(self.invocation.timeout_s or inf, is_interrupted)
+            is_timeout = not has_exited and not self.is_stopping and not excess
+            is_in_time = has_exited or command.stop(0 if excess else capture.prepare_stop(is_timeout=is_timeout))
             command.drain()
         errors.end_line()
         ended = _describe_exit(process.wait(), errors.last)
         capture.end_try(is_clean=is_in_time and ended.code - SIGNAL_BASE not in _CRASH_SIGNALS)
+        if excess:
+            return Exit(KILLED, excess)
         if is_timeout:
             problem = f"timed out after {self.invocation.timeout_s:g} s"
             if not is_in_time:
@@ -125,6 +169,17 @@ class Launcher:
         if has_exited and process.returncode < 0:
             write_log(ended.cause)
         return ended._replace(has_left_writer=stdout in command.open_pipes)
+
+
+def _kill_leftovers(group: int) -> bool:
+    """Return whether there were any. The helpers of a program, such as a browser's, get a moment to follow it."""
+    deadline = time.monotonic() + LINGER_S
+    while is_group_alive(group):
+        if time.monotonic() > deadline:
+            try_signal(-group, signal.SIGKILL)
+            return True
+        time.sleep(LEFTOVER_POLL_S)  # they are not children of this process, so it cannot wait for them
+    return False
 
 
 def _describe_exit(returncode: int, last_line: str) -> Exit:
@@ -140,4 +195,5 @@ def _report_start_failure(program: str, error: OSError) -> Exit:
     if " " in program:
         problem += "; do not quote the whole command, or pass it to `sh -c`"
     write_log(problem)
-    return Exit(NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE, problem)
+    code = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE
+    return Exit(code, problem, is_machines_fault=error.errno in (errno.ENOENT, errno.EACCES, errno.ENOEXEC))

@@ -1,7 +1,7 @@
 """Finds the files that a command has changed, but that are deleted with its job."""
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -36,6 +36,11 @@ class ChangeFinder:
     def _scan_home(self) -> dict[str, _Version]:
         runners_own = set(map(str, self._source.parents))  # the sandbox has the source tree and TMPDIR in ~/work
         return dict(_scan(self._home, runners_own, skips_hidden=True))
+
+    def ignore(self, paths: Iterable[Path]) -> None:
+        for path in map(os.path.normpath, paths):
+            self._kept.add(path)
+            self._source_before.pop(path, None)
 
     def list_warnings(self) -> list[str]:
         warnings: list[str] = []

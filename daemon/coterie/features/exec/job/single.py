@@ -10,12 +10,13 @@ from coterie.engine.distributed.runner_commands import write_outputs
 from coterie.features.exec.invocation import WARNINGS_OUTPUT, Invocation
 from coterie.features.exec.job.capture import TRIES_DIR, FileCapture
 from coterie.features.exec.job.error_lines import write_log
-from coterie.features.exec.job.launcher import Exit, Launcher, compute_retry_delay
+from coterie.features.exec.job.launcher import Exit, Launcher
 from coterie.features.exec.job.left_behind import ChangeFinder
 from coterie.features.exec.job.running_command import CHECK_INTERVAL_S
 from coterie.features.exec.job.saved_capture import UNCLEAN_RISK, SavedCapture
 from coterie.features.state.request import SOCKET_VARIABLE
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
+from coterie.formats.retry_delays import compute_retry_delay
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, Marker
 from coterie_protocols.errors import UserError
 

@@ -1,6 +1,7 @@
 """Reads from the clock which machines work on a list, and which cannot.
 
-A pilot that cannot set up or start the command fails its job, so its machine and its reason need no message of their own.
+A pilot that cannot set up or start the command fails its job, so its machine and its reason need no message of their
+own.
 """
 
 from collections.abc import Iterator
@@ -15,7 +16,7 @@ from coterie_protocols.names import IMPLICIT_LABELS, Cid, PeerId
 from coterie_protocols.scheduling.runs.run import Run
 
 DECLINED_S: Final = 20.0
-"""How long a member must pass over the open pilots, although it has released one and has a free slot, to be declining."""
+"""A member that has released a pilot is declining if it takes no other for this long, despite a free slot."""
 COMING_S_MAX: Final = 3.0
 """How long a member with a free slot counts as about to take a pilot."""
 REASON_CHARS_MAX: Final = 400

@@ -1,7 +1,8 @@
 """Connects the ledger of a running list to its pilots, its journal and its readers.
 
-Each message is handled in one synchronous step. An accepted result waits in `_pending` for the next commit, and its pilot
-keeps a copy until it is told that this has happened. If this machine is lost, the pilot gives it to the successor.
+Each message is handled in one synchronous step. An accepted result waits in `_pending` for the next commit, and its
+pilot keeps a copy until it is told that this has happened. If this machine is lost, the pilot gives it to the
+successor.
 """
 
 from collections.abc import Callable
@@ -69,7 +70,7 @@ class _Session:
 
 class Dispatcher:
     def __init__(
-        self, task: StartTask, items: ItemList, committer: Committer, crew: Crew, publish: Callable[[Journal], None]
+        self, task: StartTask, items: ItemList, committer: Committer, crew: Crew, publish: Callable[[Journal], object]
     ) -> None:
         self._task = task
         self._node = crew.node
@@ -177,7 +178,9 @@ class Dispatcher:
         if not records.keys() >= required:
             raise BadMessage("a report lacks the record of an item")
         if report.closes_group:
-            results = self.ledger.close_group(claim, report.request, sum(bool(row.error) for row, _ in records.values()))
+            results = self.ledger.close_group(
+                claim, report.request, sum(bool(row.error) for row, _ in records.values())
+            )
         else:
             _require_matching_verdicts(report, records)
             results = self.ledger.report(claim, report.request, report.verdicts, report.running, trio.current_time())

@@ -24,7 +24,6 @@ from coterie.features.items.service import ItemsService
 from coterie.formats.map_progress import BatchProgress
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie.system.disk import translate_disk_errors
-from coterie.system.exception_groups import find_user_error
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, TryLater
@@ -88,13 +87,13 @@ class _Attempt:
         try:
             with self.jobs.service.serve(self.task.claim, dispatcher):
                 await dispatcher.run()
-        except BaseException as error:
+                await self._store_manifest(committer)
+        except BaseException:
             with trio.move_on_after(LAST_COMMIT_S_MAX) as limit:
                 limit.shield = True
                 await self._keep_results(committer)
             publish(committer.committed)
-            raise find_user_error(error) or error from None
-        await self._store_manifest(committer)
+            raise
         for notice in committer.journal.manifest.notices:
             self.log.handle_line(f"##[warning]{notice}")
         reason = dispatcher.problem or _judge(self.items.plan, committer.journal.manifest)

@@ -67,7 +67,6 @@ class StoredJournals:
         return earlier if is_same_list else None
 
 
-
 def _decode_save(parts: list[bytes]) -> Journal:
     if len(parts) != 2:
         raise BadMessage("the list's save is malformed")

@@ -12,7 +12,7 @@ from typing import Final
 from coterie.features.items.ledger.machines import Failure
 
 WAITING_MAX: Final = 10_000
-"""While this many items wait for a retry, no fresh ones start, so that a machine that fails quickly cannot fill memory."""
+"""While this many items wait for a retry, no fresh ones start, so that quick failures cannot fill the memory."""
 
 
 @dataclass(slots=True)

@@ -72,7 +72,7 @@ class _Pilot:
 
 
 class Ledger:
-    """Pilots are identified by their claims. `is_finished` has a 1 for each item that an earlier dispatcher accepted."""
+    """Pilots are identified by their claims. `is_finished` has a 1 for each item that already has its result."""
 
     def __init__(self, plan: Plan, is_finished: bytes, failed_count: int = 0, starts_at: float = -inf) -> None:
         self._plan = plan
@@ -104,7 +104,7 @@ class Ledger:
 
     @property
     def lanes_per_slot(self) -> int:
-        """How many tries must share each slot to reach `plan.jobs`. The first pilot must not take those of the others."""
+        """How many tries must share each slot to reach `plan.jobs`. The first pilot must not take all of them."""
         ready = [pilot for pilot in self._pilots.values() if pilot.is_ready]
         machines = {pilot.machine for pilot in ready}
         coming = sum(slots for machine, slots in self._expected.items() if machine not in machines)

@@ -1,7 +1,7 @@
 """Drives the lanes of one pilot, and stays connected to whichever dispatcher its list has.
 
-A lane first gets a slot, and only then requests items. An item therefore never waits for a busy machine while another is
-free. The pilot does not end with its list, because the core stops it then. It ends only to leave the list to others.
+A lane first gets a slot, and only then requests items. An item therefore never waits for a busy machine while another
+is free. The pilot does not end with its list, because the core stops it then. It ends only to leave the list to others.
 """
 
 from collections.abc import Callable

@@ -62,7 +62,9 @@ class _Archive:
 class SandboxedExecutor:
     """Implements `Executor`. `store` adds a file to the blobs of the run. The owner calls `record_exit` and `close`."""
 
-    def __init__(self, call: ActionCall, listener: trio.SocketListener, store: Callable[[Path], Awaitable[Cid]]) -> None:
+    def __init__(
+        self, call: ActionCall, listener: trio.SocketListener, store: Callable[[Path], Awaitable[Cid]]
+    ) -> None:
         self._call = call
         self._listener = listener
         self._store = store
@@ -218,7 +220,9 @@ class SandboxedExecutor:
 
 def _describe_lease(progress: Progress) -> dict[str, object]:
     lease = progress.lease
-    tries = [{"position": item.position, "is_last": item.is_last, "is_skipped": item.is_skipped} for item in lease.tries]
+    tries = [
+        {"position": item.position, "is_last": item.is_last, "is_skipped": item.is_skipped} for item in lease.tries
+    ]
     return {"tries": tries, "step": lease.step, "is_near_end": lease.is_near_end}
 
 

@@ -26,9 +26,10 @@ from coterie.features.exec.invocation import FILES_DIR, STDOUT_MEMBER, STEP, nam
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.files import extract_inputs, require_plain_files
-from coterie.features.exec.job.launcher import Exit, Launcher, compute_retry_delay
+from coterie.features.exec.job.launcher import Exit, Launcher
 from coterie.features.exec.job.running_command import CHECK_INTERVAL_S
 from coterie.formats.map_progress import BatchProgress
+from coterie.formats.retry_delays import compute_retry_delay
 from coterie_protocols.errors import UserError
 
 

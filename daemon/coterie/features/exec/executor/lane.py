@@ -1,0 +1,216 @@
+"""Runs the leases of one lane, one try after the other."""
+
+import os
+import threading
+import time
+import traceback
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from coterie.features.exec.executor.connection import Connection, PilotGone
+from coterie.features.exec.executor.memory import POLL_INTERVAL_S, MemoryWatch
+from coterie.features.exec.executor.results import Results
+from coterie.features.exec.executor.trees import Tree, Trees
+from coterie.features.exec.job.capture import FileCapture
+from coterie.features.exec.job.error_lines import write_log
+from coterie.features.exec.job.launcher import KILLED, Exit, Launcher, Surroundings
+from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecutor
+from coterie.features.items.ledger.leases import Step
+from coterie.features.items.plan import Item
+from coterie.features.items.records import Row
+from coterie.formats.file_archive import Scan, escape_name, scan_outputs
+
+GIVE_BACK_S: Final = 0.3
+"""A lease that has taken this long starts no further try, because another lane may be free."""
+LEASE_BYTES_MAX: Final = 4 * INLINE_BYTES_MAX
+_LOST_INPUT: Final = "the command changed or removed its input {}, which does not come back; write to --output instead"
+_LEFTOVER: Final = (
+    "an item left a process in the background, whose later output is not delivered; "
+    "if you need that, end the script with `wait`"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Shared:
+    launcher: Launcher
+    trees: Trees
+    memory: MemoryWatch
+    exchange: Path
+    part_bytes: int
+    temporary: Path
+
+
+@dataclass(slots=True)
+class _Lease:
+    request: dict[str, Any]
+    items: list[Item]
+    started_at: float = field(default_factory=time.monotonic)
+    problems: dict[int, str] = field(default_factory=dict[int, str])
+    """Why the input of an item could not be written, by its position."""
+    returned_bytes: int = 0
+    is_over: bool = False
+    """Whether the remaining tries are given back."""
+
+    @property
+    def is_grouped(self) -> bool:
+        return bool(self.request["step"] != Step.SEPARATE)
+
+
+class Lane:
+    """`busy` is held during a lease."""
+
+    def __init__(self, shared: Shared, number: int, connection: Connection) -> None:
+        self._shared = shared
+        self._launcher = shared.launcher
+        self._number = number
+        self._connection = connection
+        self._results = Results(connection, shared.exchange, shared.part_bytes, shared.temporary)
+        self._topics: set[str] = set()
+        self.busy = threading.Lock()
+
+    def serve(self) -> None:
+        """Run in a thread until the pilot has gone."""
+        try:
+            self._serve_or_give_up()
+        except PilotGone:
+            return
+        except BaseException:  # noqa: BLE001 - the pilot would wait for this lane forever
+            traceback.print_exc()
+            os._exit(1)
+
+    def _serve_or_give_up(self) -> None:
+        try:
+            tree = self._shared.trees.open(self._number)
+            self._warn("set-up", self._shared.trees.set_up_warning)
+            while True:
+                request, lines = self._connection.receive()
+                with self.busy:
+                    self._run_lease(tree, _Lease(request, list(map(Item.decode, lines.splitlines()))))
+        except OSError as error:
+            self._connection.send(FromExecutor.UNABLE, reason=f"cannot use the job's files: {error}")
+        while True:  # the pilot may still be sending inputs, and would not read the answer before they are taken
+            self._connection.receive()
+
+    def _run_lease(self, tree: Tree, lease: _Lease) -> None:
+        tries = list(zip(lease.request["tries"], lease.items, strict=True))
+        for attempt, item in tries:
+            self._receive_input(tree, lease, attempt["position"], item)
+        if lease.request["step"] == Step.OPEN_GROUP:
+            self._reset(tree)
+        if lease.request["step"] == Step.CLOSE_GROUP:
+            self._results.send_archive(tree.directory, self._scan(tree))
+        for attempt, item in tries:
+            if not lease.is_over and not self._run_try(tree, lease, attempt, item):
+                return
+            if tree.remove_input(item.text):
+                self._warn("input", _LOST_INPUT.format(escape_name(item.text)))
+        for warning in tree.list_warnings(is_last_chance=lease.request["is_near_end"]):
+            self._warn(warning.partition(":")[0][-40:], warning)
+        self._connection.send(FromExecutor.DONE)
+
+    def _receive_input(self, tree: Tree, lease: _Lease, position: int, item: Item) -> None:
+        if item.file is None:
+            return
+        chunks = self._iter_input(sum(piece.size for piece in item.file.pieces or ()))
+        try:
+            tree.place_input(item.text, item.file, chunks)
+        except OSError as error:
+            lease.problems[position] = f"cannot write its input file: {error.strerror}"
+            for _ in chunks:  # the frames of the next item follow
+                pass
+
+    def _iter_input(self, size: int) -> Iterator[bytes]:
+        while size > 0:
+            _, data = self._connection.receive()
+            size -= len(data)
+            yield data
+
+    def _reset(self, tree: Tree) -> None:
+        self._results.clear()
+        tree.empty_outputs()
+
+    def _scan(self, tree: Tree) -> Scan:
+        return scan_outputs(tree.directory, self._launcher.invocation.outputs)
+
+    def _run_try(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item) -> bool:
+        """Return False if this machine cannot start the command."""
+        position = attempt["position"]
+        if not lease.is_grouped:
+            self._reset(tree)
+        stdout = self._results.stdout
+        offset = stdout.seek(0, os.SEEK_END)
+        started_ms = time.time_ns() // 1_000_000
+        started_at = time.monotonic()
+        ended = self._start(tree, lease, attempt, item, offset)
+        if self._launcher.is_stopping:  # an interrupted command can exit with 0
+            raise PilotGone
+        if ended.is_machines_fault:
+            self._connection.send(FromExecutor.UNABLE, reason=ended.cause)
+            return False
+        if ended.has_left_writer:
+            self._warn("background", _LEFTOVER)
+        error = self._describe_error(ended)
+        if error:
+            write_log(f"Failed: {item.text}: {error}")
+        duration_ms = round(1000 * (time.monotonic() - started_at))
+        row = Row(position, item.text, ended.code, error, started_ms, duration_ms, stdout.tell() - offset)
+        self._return(tree, lease, row, offset, is_result=attempt["is_last"] or not error)
+        is_spent = time.monotonic() > lease.started_at + GIVE_BACK_S or lease.returned_bytes > LEASE_BYTES_MAX
+        lease.is_over |= is_spent
+        return True
+
+    def _start(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, offset: int) -> Exit:
+        position = attempt["position"]
+        if attempt["is_skipped"]:
+            return Exit(KILLED, "it has ended all processes of its job, as the memory limit does")
+        if position in lease.problems:
+            return Exit(1, lease.problems[position])
+        next_check_at = time.monotonic() + POLL_INTERVAL_S
+
+        def find_excess(leader: int) -> str:
+            nonlocal next_check_at
+            now = time.monotonic()
+            if now < next_check_at:
+                return ""
+            next_check_at = now + POLL_INTERVAL_S
+            if now > lease.started_at + GIVE_BACK_S and not lease.is_over:
+                lease.is_over = True
+                if len(lease.items) > 1:
+                    self._connection.send(FromExecutor.SLOW, position=position)
+            memory = self._shared.memory
+            return f"it exceeded {memory.describe()}" if memory.is_exceeded(leader) else ""
+
+        invocation = self._launcher.invocation
+        surroundings = Surroundings(tree.top, find_excess, ends_leftovers=bool(invocation.outputs))
+        capture = FileCapture(self._results.stdout, offset)
+        return self._launcher.run(invocation.fill(item.text), capture, surroundings=surroundings)
+
+    def _describe_error(self, ended: Exit) -> str:
+        if not ended.code:
+            return ""
+        if ended.code == KILLED and ended.is_own_code:  # the kernel enforces the limit of a cgroup without a word
+            return f"{ended.error}, perhaps at {self._shared.memory.describe()}"
+        return ended.error
+
+    def _return(self, tree: Tree, lease: _Lease, row: Row, offset: int, *, is_result: bool) -> None:
+        """A try that is not the result of its item returns nothing. Those of a group wait for the group's end."""
+        record = None
+        if is_result:
+            self._results.keep(row, offset)
+        if is_result and not lease.is_grouped:
+            scan = self._scan(tree)
+            record = self._results.read_small(tree.directory, scan)
+            row = record.row if record else self._results.send_archive(tree.directory, scan)[0]
+            lease.is_over |= record is None
+        data = record.data if record else b""
+        lease.returned_bytes += len(data)
+        lease.is_over |= bool(row.error) and lease.request["stops_at_failure"]
+        fields = {"position": row.position, "has_failed": bool(row.error), "row": record and record.row.to_json()}
+        self._connection.send(FromExecutor.ENDED, data, **fields)
+
+    def _warn(self, topic: str, text: str) -> None:
+        if text and topic not in self._topics:
+            self._topics.add(topic)
+            self._connection.send(FromExecutor.NOTICE, topic=topic, text=text)

@@ -1,0 +1,60 @@
+"""Runs the set-up once, and then the lanes that the pilot asks for."""
+
+import json
+import os
+import signal
+import threading
+from contextlib import suppress
+from pathlib import Path
+
+from coterie.features.exec.executor.connection import Connection, PilotGone
+from coterie.features.exec.executor.lane import Lane, Shared
+from coterie.features.exec.executor.memory import MemoryWatch
+from coterie.features.exec.executor.trees import Trees
+from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.job.launcher import Launcher
+from coterie.features.items.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
+from coterie_protocols.errors import UserError
+
+
+def run_executor(invocation: Invocation, temporary: Path) -> int:
+    address = Path(os.environ.pop(SOCKET_VARIABLE))
+    settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
+    control = Connection(address)
+    trees = Trees(invocation, Path.cwd(), Path(os.environ["HOME"]), temporary / ".coterie-lanes")
+    launcher = Launcher(invocation)
+    launcher.prepare()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, _raise_gone)
+    lanes: list[Lane] = []
+    with suppress(PilotGone):
+        if not _set_up(launcher, trees, control):
+            return 1
+        memory = MemoryWatch(settings["memory"])
+        shared = Shared(launcher, trees, memory, Path(settings["exchange"]), settings["part_bytes"], temporary)
+        while True:
+            request, _ = control.receive()
+            lanes.append(Lane(shared, request["lane"], Connection(address)))
+            threading.Thread(target=lanes[-1].serve, daemon=True).start()
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.SIG_IGN)
+    launcher.is_stopping = True
+    for lane in lanes:
+        lane.busy.acquire()  # its command gets its grace period, and it starts no other
+    return 0
+
+
+def _raise_gone(*_: object) -> None:
+    raise PilotGone
+
+
+def _set_up(launcher: Launcher, trees: Trees, control: Connection) -> bool:
+    try:
+        trees.prepare_set_up()
+        launcher.set_up()
+        trees.finish_set_up()
+    except (UserError, OSError) as error:
+        control.send(FromExecutor.UNABLE, reason=str(error))
+        return False
+    control.send(FromExecutor.READY)
+    return True

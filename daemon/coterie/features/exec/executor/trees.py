@@ -1,0 +1,169 @@
+"""Gives each lane a tree in which it has its own input file and its own output directories.
+
+The first lane uses the checkout. The others get real directories with hard links to its files, and symbolic links to
+the directories that the set-up has made, which can be large. An edit in place is therefore shared, as it is locally.
+"""
+
+import os
+import shutil
+import stat
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.job.left_behind import ChangeFinder
+from coterie.features.items.plan import InputFile
+from coterie.formats.file_archive import escape_name, scan_outputs
+from coterie_protocols.errors import format_truncated_list
+
+SCAN_PAUSE_FACTOR: Final = 100
+"""After a search for changed files, the next one waits this many times as long as it took."""
+
+
+class Trees:
+    """The methods raise OSError."""
+
+    def __init__(self, invocation: Invocation, source: Path, home: Path, lanes_dir: Path) -> None:
+        self.invocation = invocation
+        self._source = source
+        self._home = home
+        self._lanes_dir = lanes_dir
+        self._is_shared = not invocation.outputs and not invocation.has_input_files
+        self._outputs = {os.path.normpath(f"{invocation.directory}/{name}") for name in invocation.outputs}
+        self._directories: list[str] = []
+        """Those of the checkout, parents first."""
+        self._entries: list[tuple[str, bool]] = []
+        """Their other entries after the set-up, each with whether it is a directory."""
+        self._main: Tree | None = None
+        self.output_directories: list[str] = list(invocation.outputs)
+        """What each try finds: the output directories, with the subdirectories that the set-up has made."""
+        self.set_up_warning = ""
+        self.touched_inputs: set[str] = set()
+        """The inputs in the source tree that have got their times. Every lane sees that change."""
+
+    def prepare_set_up(self) -> None:
+        for name in self._outputs:
+            (self._source / name).mkdir(parents=True, exist_ok=True)
+        pending = [] if self._is_shared else ["."]
+        while pending:
+            self._directories.append(pending.pop())
+            entries = self._list_entries(self._directories[-1])
+            pending += (name for name, is_directory in entries if is_directory and os.path.basename(name) != ".git")
+
+    def _list_entries(self, directory: str) -> Iterator[tuple[str, bool]]:
+        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(self._source / directory) as entries:
+            for entry in entries:
+                name = entry.name if directory == "." else f"{directory}/{entry.name}"
+                if name not in self._outputs:
+                    yield name, entry.is_dir(follow_symlinks=False)
+
+    def finish_set_up(self) -> None:
+        real = set(self._directories)
+        self._directories = [name for name in self._directories if not (self._source / name).is_symlink()]
+        entries = (entry for directory in self._directories for entry in self._list_entries(directory))
+        self._entries = [(name, is_directory) for name, is_directory in entries if not (is_directory and name in real)]
+        made = scan_outputs(self._source / self.invocation.directory, self.invocation.outputs).entries
+        self.output_directories += (entry.name for entry in made if entry.is_directory)
+        if files := [escape_name(entry.name) for entry in made if not entry.is_directory]:
+            self.set_up_warning = (
+                f"--setup wrote files that do not come back, because each item starts with an empty output directory: "
+                f"{format_truncated_list(files)}"
+            )
+        self._main = Tree(self, self._source, self._home)
+
+    def open(self, lane: int) -> "Tree":
+        assert self._main is not None, "lanes start after the set-up"
+        if self._is_shared or lane == 0:
+            return self._main
+        top = self._lanes_dir / str(lane) / self._source.name
+        for name in self._directories:
+            (top / name).mkdir(parents=True, exist_ok=True)
+        for name, is_directory in self._entries:
+            with suppress(FileNotFoundError):  # an item in the first lane has removed it
+                _link(f"{self._source}/{name}", f"{top}/{name}", is_directory=is_directory)
+        return Tree(self, top, self._home)
+
+
+def _link(original: str, path: str, *, is_directory: bool) -> None:
+    if is_directory:
+        os.symlink(original, path)
+        return
+    try:
+        os.link(original, path, follow_symlinks=False)
+    except OSError:  # a sandbox or a file system can forbid hard links
+        shutil.copy2(original, path, follow_symlinks=False)
+
+
+class Tree:
+    """The files of one lane, or of all lanes if the items have neither inputs nor outputs."""
+
+    def __init__(self, trees: Trees, top: Path, home: Path) -> None:
+        self._trees = trees
+        self.top = top
+        self.directory = top / trees.invocation.directory
+        self.directory.mkdir(parents=True, exist_ok=True)
+        self._outputs = [self.directory / name for name in trees.invocation.outputs]
+        self._changes = ChangeFinder(top, home, self.directory, self._outputs)
+        self._scanning = threading.Lock()
+        self._next_scan_at = 0.0
+        self._inputs: dict[str, tuple[InputFile, os.stat_result]] = {}
+
+    def empty_outputs(self) -> None:
+        for output in self._outputs:
+            _remove(output)
+        for name in self._trees.output_directories:
+            (self.directory / name).mkdir(parents=True, exist_ok=True)
+
+    def place_input(self, item: str, file: InputFile, chunks: Iterable[bytes]) -> None:
+        path = self.directory / item
+        if file.pieces is None:
+            self._trees.touched_inputs.add(item)
+        else:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.unlink(missing_ok=True)  # it could be a link to another lane's file
+            with path.open("xb") as content:
+                content.writelines(chunks)
+        os.chmod(path, file.mode & 0o1777 | stat.S_IRUSR)
+        os.utime(path, ns=(file.mtime_ns, file.mtime_ns))
+        self._inputs[item] = file, path.stat()
+
+    def remove_input(self, item: str) -> bool:
+        """Return whether the command has changed or removed it."""
+        if item not in self._inputs:
+            return False
+        file, before = self._inputs.pop(item)
+        path = self.directory / item
+        try:
+            after = path.stat()
+        except OSError:
+            return True
+        if file.pieces is not None:
+            _remove(path)
+        return (before.st_ino, before.st_size, before.st_mtime_ns) != (after.st_ino, after.st_size, after.st_mtime_ns)
+
+    def list_warnings(self, *, is_last_chance: bool) -> list[str]:
+        """Return warnings about changed files, if it is time to look. The first call always looks."""
+        with self._scanning:
+            started_at = time.monotonic()
+            if started_at < self._next_scan_at and not is_last_chance:
+                return []
+            self._changes.ignore(self.directory / item for item in self._trees.touched_inputs.copy())
+            warnings = self._changes.list_warnings()
+            self._next_scan_at = started_at + SCAN_PAUSE_FACTOR * (time.monotonic() - started_at)
+            return warnings
+
+
+def _remove(path: Path) -> None:
+    if not path.is_dir() or path.is_symlink():
+        path.unlink(missing_ok=True)
+        return
+    try:
+        shutil.rmtree(path)
+    except (OSError, RecursionError):
+        from coterie.actions.sandbox.untrusted_files import remove_tree  # slow to import
+
+        remove_tree(path)

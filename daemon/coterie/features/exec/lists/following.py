@@ -1,0 +1,185 @@
+"""Delivers the results of a list as they are committed."""
+
+import os
+import signal
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Any, Self
+from zipfile import ZipFile
+
+from coterie.cli.render.output import print_message
+from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
+from coterie.client.calls.client import Client
+from coterie.client.calls.connection import quote_segment
+from coterie.features.exec.delivery import Delivery
+from coterie.features.exec.invocation import STEP
+from coterie.features.exec.lists.order import ResultOrder
+from coterie.features.exec.lists.report import FailureReport
+from coterie.features.exec.lists.writer import FETCH_S_MAX, ResultWriter
+from coterie.features.exec.local_files import LocalFiles
+from coterie.features.exec.outcome import DeliveryOptions, format_output, report_files
+from coterie.features.exec.watching import Display, wait_until_stopped
+from coterie.features.items.plan import ITEMS_MEMBER, VERSION, Item, name_list
+from coterie.features.items.records import Record, decode_record_untrusted, iter_frames_untrusted
+from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import RunDocument
+
+
+class ListDelivery:
+    """A context manager. Its methods raise UserError or OSError, and KeyboardInterrupt only between two items."""
+
+    def __init__(self, client: Client, run: str, options: DeliveryOptions, scratch: Path) -> None:
+        self._client = client
+        self._run = run
+        self._options = options
+        self._route = f"/v1/lists/{quote_segment(run)}/{STEP}"
+        self._stack = ExitStack()
+        self._stdout = options.shown.stdout
+        self._files = LocalFiles(options.destination, options.force)
+        self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
+        self._writer = ResultWriter(client, self._route, self._files, self._stdout, scratch, as_json=options.as_json)
+        self._display = Display(client, options.shown)
+        self._order: ResultOrder | None = None
+        self._total = 0
+        self._cursor: dict[str, object] = {}
+        self._notices: set[str] = set()
+        self._failures = FailureReport(run)
+        self._is_interrupted = False
+
+    def __enter__(self) -> Self:
+        self._stack.enter_context(self._delivery.open())
+        self._stack.enter_context(closing(self._writer))
+        self._stack.callback(self._display.close)
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        self._stack.__exit__(*error)
+
+    def follow(self) -> "RunDocument":
+        """Deliver results until the run has ended, and return it."""
+        follower = RunFollower(self._client, self._run)
+        while True:
+            page = self._read_page(follows=True)
+            if page.get("is_final") and page["is_last"]:
+                break
+            self._display.update(follower.wait_for_change(0, 0)[1])
+        version = 0
+        while True:
+            version, run = follower.wait_for_change(version, POLL_INTERVAL_S)
+            if follower.is_finished(run):
+                self._display.clear()
+                return wait_until_stopped(self._client, run)
+
+    def deliver_rest(self) -> None:
+        """Deliver all that is committed now. If another attempt has won meanwhile, this compares its results."""
+        while not self._read_page(follows=False)["is_last"]:
+            pass
+        if self._order is not None:
+            self._write_all(self._order.release_all())
+
+    def _read_page(self, *, follows: bool) -> dict[str, Any]:
+        query = {**self._cursor, "follow": follows}
+        frames = iter_frames_untrusted(b"".join(self._client.get_stream(f"{self._route}/results", FETCH_S_MAX, query)))
+        page: dict[str, Any] = next(frames)[0]
+        if page["version"] != VERSION:
+            raise UserError("the daemon has a newer release than this command", "use the daemon's own `coterie`")
+        if page["is_empty"]:
+            return page
+        if self._order is None and page["total"]:
+            self._total = page["total"]
+            spool = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))  # noqa: SIM115
+            self._order = ResultOrder(self._total, spool, is_ordered=not self._options.is_unordered)
+        for notice in page["notices"]:
+            if notice not in self._notices:
+                self._notices.add(notice)
+                self._display.clear()
+                print_message(f"warning: {notice}")
+        self._write_all(self._select((decode_record_untrusted(*frame) for frame in frames), page["run_attempt"]))
+        self._cursor = page["cursor"]
+        return page
+
+    def _select(self, records: Iterable[Record], run_attempt: int) -> Iterator[Record]:
+        for record in records:
+            if self._order is None or record.row.position >= self._total:
+                raise ValueError("it has a result for an item that the list lacks")
+            is_outdated = record.row.is_repeated and record.row.run_attempt < run_attempt
+            if not is_outdated:
+                yield from self._order.add(record)
+
+    def _write_all(self, records: Iterator[Record]) -> None:
+        with self._defer_interruption():
+            for record in records:
+                self._display.clear()
+                self._writer.write(record)
+                if record.row.error:
+                    self._failures.add(record.row, None if self._options.as_json else self._writer.iter_stdout(record))
+                if self._is_interrupted:
+                    break
+            self._stdout.flush()
+
+    @contextmanager
+    def _defer_interruption(self) -> Generator[None]:
+        """Ctrl-C must not cut an item's output. A second one does, in case the reader has stopped reading."""
+
+        def note_interruption(*_: object) -> None:
+            self._is_interrupted = True
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+
+        if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+            yield
+            return
+        signal.signal(signal.SIGINT, note_interruption)
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+        if self._is_interrupted:
+            self._is_interrupted = False
+            raise KeyboardInterrupt
+
+    def conclude(self, run: "RunDocument") -> int:
+        """Deliver the rest of a run that has ended, say what has failed, and return the exit code."""
+        self.deliver_rest()
+        self._list_unsuccessful(is_complete=run["status"] == "success" and not self._failures.count)
+        has_all_files = self.report_files(run)
+        order = self._order
+        unfinished = self._total - (order.passed_count if order else 0)
+        self._failures.print(run, unfinished)
+        if order is not None and order.replaced:
+            raise UserError(
+                f"the accepted results of {len(order.replaced):,} items differ from those that were delivered, "
+                "because machines were lost or cut off from each other",
+                f"discard this output, and read it again: {format_output(self._run)}",
+            )
+        if run["status"] == "success" and (unfinished or order is None):
+            raise UserError("the run's output is incomplete", f"run it again: coterie rerun {self._run}")
+        if run["status"] != "success" or not has_all_files:
+            return 1
+        self._stdout.raise_if_closed()
+        return 0
+
+    def report_files(self, run: "RunDocument") -> bool:
+        self._files.close()
+        return report_files(self._files, run)
+
+    def _list_unsuccessful(self, *, is_complete: bool) -> None:
+        """Write the file of `--failed`, and the JSON records of the items that have no result."""
+        options = self._options
+        if options.failed_file is None and not options.as_json:
+            return
+        with open(options.failed_file or os.devnull, "wb") as file:
+            for position, item in enumerate(() if is_complete else self._iter_items()):
+                has_result = self._order is not None and self._order.has_passed(position)
+                if not has_result or self._failures.has(position):
+                    file.write(os.fsencode(item) + b"\n")
+                if not has_result and options.as_json:
+                    self._writer.write_unfinished(position, item)
+
+    def _iter_items(self) -> Iterator[str]:
+        with ZipFile(self._delivery.download(name_list(STEP))) as archive, archive.open(ITEMS_MEMBER) as lines:
+            for line in lines:
+                yield Item.decode(line).text

@@ -1,0 +1,115 @@
+"""Sends the files of `--each-file` in packs. A large file is cut into pieces, and a pilot fetches what it needs.
+
+A pack is a zip file with one uncompressed member, so that `coterie download` can read it like any other artifact.
+"""
+
+import os
+import stat
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack
+from math import ceil
+from typing import IO, TYPE_CHECKING, Final
+from zipfile import ZipFile
+
+from coterie.features.exec.tree import LocalTree
+from coterie.features.exec.uploads import Uploads
+from coterie.features.items.plan import InputFile, Item, Piece, name_pack
+from coterie.formats.file_archive import CHUNK_BYTES, FileEntry
+from coterie.formats.humanize import format_binary_size
+from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.features.exec.documents import ExecLimitsDocument
+
+PACKS_MAX: Final = 290
+"""A run can start with 300 artifacts."""
+PACK_BYTES_MIN: Final = 1024**2
+"""A pack ends with the file that makes it this large, so that machines seldom need the same one."""
+PACK_BYTES_MAX: Final = 64 * 1024**2
+"""Both sizes grow if there would be too many packs otherwise."""
+_ZIP_OVERHEAD_BYTES: Final = 1024
+
+
+def measure_inputs(tree: LocalTree, names: Sequence[str]) -> int:
+    """Return the total size. Raise UserError or OSError if a file could not be sent."""
+    total = 0
+    for name in names:
+        path = f"{tree.root}/{name}"
+        total += os.stat(path).st_size
+        if not os.access(path, os.R_OK):
+            raise UserError(f"cannot read {tree.to_item(name)}", "change its mode, or the pattern of --each-file")
+    return total
+
+
+class InputPacker:
+    """The constructor checks that `total` bytes can travel. It and `pack` raise UserError or OSError."""
+
+    def __init__(self, uploads: Uploads, total: int) -> None:
+        limits: ExecLimitsDocument = uploads.client.get("/v1/exec/limits")
+        capacity = limits["blob_bytes_max"] - _ZIP_OVERHEAD_BYTES
+        if total > PACKS_MAX * capacity:
+            raise UserError(
+                f"the files of --each-file exceed {format_binary_size(PACKS_MAX * capacity)}",
+                "divide them among several runs, use a volume, or increase blob_bytes_max on every machine",
+            )
+        self._uploads = uploads
+        self._bytes_min = min(capacity, max(PACK_BYTES_MIN, ceil(total / PACKS_MAX)))
+        self._bytes_max = min(capacity, max(PACK_BYTES_MAX, 2 * self._bytes_min))
+        self._open = ExitStack()
+        self._member: IO[bytes] | None = None
+        self._count = 0
+        self._start = 0
+        """Where the content of the open pack begins in its file."""
+        self._size = 0
+        self.starts: list[int] = []
+        """The first item of each pack."""
+
+    def pack(self, names: Sequence[str], in_tree: Collection[str]) -> Iterator[Item]:
+        """Yield the items. Of the files that are `in_tree`, only the modes and the times travel."""
+        tree = self._uploads.tree
+        with self._open:
+            for position, name in enumerate(names):
+                with open(f"{tree.root}/{name}", "rb", buffering=0) as file:
+                    entry = FileEntry.from_status(name, os.fstat(file.fileno()))
+                    pieces = None if name in in_tree else tuple(self._add(position, file, entry))
+                yield Item(tree.to_item(name), InputFile(stat.S_IMODE(entry.mode), entry.mtime_ns, pieces))
+                if self._size >= self._bytes_min:
+                    self._end_pack()
+            self._end_pack()
+
+    def _add(self, position: int, file: IO[bytes], entry: FileEntry) -> Iterator[Piece]:
+        remaining = entry.size
+        while remaining:
+            if self._size == self._bytes_max:
+                self._end_pack()
+            member = self._member or self._begin_pack(position)
+            piece = Piece(self._count, self._start + self._size, min(remaining, self._bytes_max - self._size))
+            for offset in range(0, piece.size, CHUNK_BYTES):
+                self._size += member.write(file.read(min(CHUNK_BYTES, piece.size - offset)))
+            if self._start + self._size != piece.offset + piece.size:
+                raise _build_change_error(entry)
+            remaining -= piece.size
+            yield piece
+        if file.read(1):
+            raise _build_change_error(entry)
+
+    def _begin_pack(self, position: int) -> IO[bytes]:
+        file = self._open.enter_context(self._uploads.archive.open("wb"))
+        archive = self._open.enter_context(ZipFile(file, "w"))
+        self._member = self._open.enter_context(archive.open("data", "w", force_zip64=True))
+        self._start = file.tell()
+        self.starts.append(position)
+        return self._member
+
+    def _end_pack(self) -> None:
+        if self._member is None:
+            return
+        self._open.close()
+        self._uploads.add_artifact(name_pack(self._count), self._uploads.archive)
+        self._member = None
+        self._size = 0
+        self._count += 1
+
+
+def _build_change_error(entry: FileEntry) -> UserError:
+    return UserError(f"{entry.name} changed while it was read", "wait for the program that writes it, and try again")

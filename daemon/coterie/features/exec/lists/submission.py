@@ -1,0 +1,103 @@
+"""Uploads the plan and the items of a list, and builds the jobs of its dispatcher and its pilots."""
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from pathlib import PurePosixPath
+from typing import Final
+from zipfile import ZIP_DEFLATED, ZipFile
+
+from coterie.features.exec.invocation import STEP
+from coterie.features.exec.lists.inputs import InputPacker
+from coterie.features.exec.options import Options
+from coterie.features.exec.tree import append_to_source
+from coterie.features.exec.uploads import Uploads
+from coterie.features.exec.workflow import CHECKOUT, JOB_MODULE, WorkflowBuilder
+from coterie.features.items.plan import (
+    GROUP_ITEMS_MAX,
+    SCHEDULED_ARCHIVE,
+    Item,
+    Plan,
+    name_list,
+    write_items,
+    write_plan,
+)
+from coterie_protocols.errors import UserError
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_ACTION, PILOT_LABEL
+from coterie_protocols.resources import parse_resource_label
+
+SPARE_PILOTS: Final = 16
+"""For machines that join, or that have been offline."""
+PILOTS_MAX: Final = 256
+
+
+@dataclass(frozen=True, slots=True)
+class Fleet:
+    """The machines that could run a list at its submission, and how many of its items they could run at once."""
+
+    machines: int
+    slots: int
+    reserves: bool
+    """Whether the list's labels ask for resources, so that each slot needs its own pilot."""
+
+
+def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
+    is_grouped = bool(options.outputs) and min(total, options.batch_size or 1) > 1
+    batch_size = min(total, options.batch_size or 0)
+    if is_grouped and batch_size > GROUP_ITEMS_MAX:
+        raise UserError(f"at most {GROUP_ITEMS_MAX:,} items can share an output directory", "lower --batch-size")
+    return Plan(
+        total=total,
+        jobs=options.jobs or 0,
+        rate=options.rate or 0.0,
+        retries=options.retries,
+        batch_size=batch_size,
+        is_grouped=is_grouped,
+        failures_max=options.max_failures.resolve(total) if options.max_failures else None,
+        reservations=fleet.slots if fleet.reserves else 0,
+    )
+
+
+def upload_list(
+    uploads: Uploads, plan: Plan, items: Iterable[Item], packer: InputPacker | None, *, is_scheduled: bool
+) -> None:
+    """If there is a `packer`, it sends the files while `items` is iterated."""
+    path = uploads.scratch / "list.zip"
+    with ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1) as archive:
+        write_items(archive, items)
+        write_plan(archive, replace(plan, pack_starts=tuple(packer.starts)) if packer else plan)
+    if is_scheduled:
+        member = PurePosixPath(SCHEDULED_ARCHIVE)
+        append_to_source(uploads.source, str(member.parent), iter([(member.name, path.read_bytes())]))
+    else:
+        uploads.add_artifact(name_list(STEP), path)
+
+
+def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet) -> str:
+    """A broken machine fails only its own pilot. The dispatcher runs in the daemon, which ignores its step."""
+    dispatcher = builder.build_job([{"run": "echo 'this machine cannot dispatch items'; exit 1"}])
+    dispatcher["runs-on"] = [label for label in dispatcher["runs-on"] if not parse_resource_label(label)]
+    dispatcher["runs-on"].append(DISPATCHER_LABEL)
+    step = builder.build_command("executor")
+    del step["run"]
+    pilots = builder.build_job([CHECKOUT, {**step, "uses": f"{PILOT_ACTION}@v1", "with": {"executor": JOB_MODULE}}])
+    pilots["runs-on"].append(PILOT_LABEL)
+    pilots["continue-on-error"] = True
+    count, window = _count_pilots(plan, fleet)
+    pilots["strategy"] = {"fail-fast": False, "matrix": {"pilot": [f"{number + 1:03}" for number in range(count)]}}
+    if window < count:
+        pilots["strategy"]["max-parallel"] = window
+    return builder.encode({STEP: dispatcher, STEP + BATCH_SUFFIX: pilots})
+
+
+def _count_pilots(plan: Plan, fleet: Fleet) -> tuple[int, int]:
+    """Return how many pilots there are, and how many may run at once.
+
+    Even a single item needs one for each machine, in case the others cannot start it. But a machine should not be set
+    up, or reserve a GPU, unless it may get a try.
+    """
+    present = fleet.slots if fleet.reserves else fleet.machines
+    window = plan.total * (1 + plan.retries)
+    count = min(PILOTS_MAX, max(present, min(window, present + SPARE_PILOTS)))
+    if fleet.reserves and plan.jobs:
+        window = min(window, plan.jobs)
+    return count, window

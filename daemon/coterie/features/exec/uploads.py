@@ -1,0 +1,27 @@
+"""The files that a submission has sent, and the temporary ones from which it sends them."""
+
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from coterie.client.calls.client import Client
+from coterie.features.exec.tree import LocalTree
+
+
+@dataclass(frozen=True, slots=True)
+class Uploads:
+    client: Client
+    tree: LocalTree
+    scratch: Path
+    artifacts: dict[str, str] = field(default_factory=dict[str, str])
+    """The CID of each artifact that the run starts with."""
+
+    @property
+    def source(self) -> Path:
+        return self.scratch / "source.tar"
+
+    @property
+    def archive(self) -> Path:
+        return self.scratch / "input.zip"
+
+    def add_artifact(self, name: str, path: Path) -> None:
+        self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]
