@@ -16,6 +16,7 @@ from coterie_protocols.policy import (
     Policy,
     TaskFacts,
     allows_discovered_workflows,
+    find_action_violation,
     find_policy_violation,
     matches_pattern,
     parse_policy_untrusted,
@@ -194,3 +195,9 @@ def test_untrusted_code_needs_consent_and_the_strict_sandbox(policy: Policy, cha
 
 def test_a_sandbox_gap_from_a_newer_release_still_declines() -> None:
     assert find_policy_violation(parse_policy_untrusted({"sandbox_gap": "new"}), replace(FACTS, is_untrusted=True))
+
+
+def test_no_policy_denies_the_pilot_action() -> None:
+    policy = Policy(actions=(), pinned=True)
+    assert find_action_violation(policy, "coterie/pilot@v1") == ""
+    assert find_action_violation(policy, "coterie/other@v1")
