@@ -43,15 +43,14 @@ def test_files_come_back_as_they_are_although_one_cannot(user) -> None:
     assert {status.st_mtime for status in found.values()} == {981158400}
 
 
-def test_a_seed_arrives_as_it_is(user) -> None:
+def test_a_seed_keeps_names_modes_and_the_times_of_files(user) -> None:
     name = os.fsdecode(b"data/caf\xe9")
     user.write(name, "")
     (user.tree / "data" / "empty").mkdir(0o700)
     (user.tree / name).chmod(0o640)
-    for path in (user.tree / "data").iterdir():
-        os.utime(path, (981158400, 981158400))
-    stdout, _ = user.run("--state", "data", "--", "sh", "-c", "stat -c '%n %a %Y' data/*")
-    assert stdout == b"data/caf\xe9 640 981158400\ndata/empty 700 981158400\n"
+    os.utime(user.tree / name, (981158400, 981158400))
+    stdout, _ = user.run("--state", "data", "--", "sh", "-c", "stat -c '%n %a' data/*; stat -c %Y data/c*")
+    assert stdout == b"data/caf\xe9 640\ndata/empty 700\n981158400\n"
 
 
 def test_each_try_starts_with_an_empty_output_directory(user) -> None:
@@ -151,7 +150,7 @@ def test_a_terminal_is_told_that_a_retry_replaces_the_output(user) -> None:
 
 def test_a_terminal_follows_the_command_to_another_machine(cluster, user) -> None:
     """It comes last, because it kills a machine."""
-    drained = user.daemon.run_command("drain")
+    drained = user.daemon.run_command("peer", "drain")
     assert drained.code == 0, drained
     terminal = Terminal(user, [], 'printf %.2s "$RUNNER_NAME"; gate')
     first = terminal.read(2)

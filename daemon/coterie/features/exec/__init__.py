@@ -2,7 +2,7 @@
 
 The `command` turns its `options`, `items` and files (`tree`) into an ordinary `workflow` and its `submission`. Each job
 runs the program in `job/`, which gets the `invocation`. The command then is `watching` the run, and `delivery` writes
-its output and its `local_files`.
+its output and its `local_files`. A terminal gets one command's standard output `live`.
 """
 
 from coterie.features import Command, Feature

@@ -20,14 +20,17 @@ _SUFFIX: Final = ".v1.sqlite"
 _SCHEMA: Final = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
-PRAGMA temp_store = FILE;
 CREATE TABLE IF NOT EXISTS files (name BLOB PRIMARY KEY, digest TEXT, previous TEXT, has_old_journal) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS drafts (pid INTEGER PRIMARY KEY, name BLOB);
-CREATE TEMP TABLE claims (name BLOB PRIMARY KEY, digest TEXT, owner INTEGER) WITHOUT ROWID;
-CREATE TEMP TABLE directories (name BLOB PRIMARY KEY, mode INTEGER, seconds INTEGER, ns INTEGER) WITHOUT ROWID;
-PRAGMA temp.journal_mode = OFF;
 """
-"""The temporary tables are about this delivery only. Names are blobs, because they need not be UTF-8."""
+"""Names are blobs, because they need not be UTF-8."""
+_CURRENT_SCHEMA: Final = """
+PRAGMA journal_mode = OFF;
+CREATE TABLE claims (name BLOB PRIMARY KEY, digest TEXT, owner INTEGER) WITHOUT ROWID;
+CREATE TABLE directories (name BLOB PRIMARY KEY, mode INTEGER, seconds INTEGER, ns INTEGER) WITHOUT ROWID;
+BEGIN;
+"""
+"""What concerns only this delivery. It is never committed, so SQLite writes only what exceeds its cache."""
 
 
 class Delivered(NamedTuple):
@@ -54,7 +57,7 @@ def list_delivered(top: Path) -> Iterator[str]:
     record = locate_record(_name_record(top))
     if record.exists() or record.with_suffix(_SUFFIX).exists():
         with closing(DeliveryLog(top)) as log:
-            yield from log.list_unclaimed()
+            yield from log.list_names()
 
 
 class DeliveryLog:
@@ -66,12 +69,13 @@ class DeliveryLog:
         with translate_disk_errors(path):
             make_private_dir(path.parent)
         try:
-            self._database = _connect(path)
+            self._database = _connect(str(path), _SCHEMA)
         except sqlite3.DatabaseError as error:
             if error.sqlite_errorcode not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
                 raise
             path.unlink()  # the user then needs --force, as for any file of unknown origin
-            self._database = _connect(path)
+            self._database = _connect(str(path), _SCHEMA)
+        self._current = _connect("", _CURRENT_SCHEMA)  # a temporary file
         if record.exists():  # of release 0.6.0
             self._import_digests(dict(read_record(_name_record(top)) or {}))
             record.unlink(missing_ok=True)
@@ -84,6 +88,7 @@ class DeliveryLog:
 
     def close(self) -> None:
         self._database.close()
+        self._current.close()
 
     def find(self, name: str) -> Delivered:
         """The digests are empty if the name has never been delivered."""
@@ -95,23 +100,24 @@ class DeliveryLog:
         self._database.execute("REPLACE INTO files VALUES (?, ?, ?, ?)", (os.fsencode(name), *delivered))
 
     def forget_missing(self, top: Path) -> None:
-        self._database.create_function("is_present", 1, lambda name: os.path.lexists(top / os.fsdecode(name)))
-        self._database.execute("DELETE FROM files WHERE name NOT IN (SELECT name FROM claims) AND NOT is_present(name)")
+        prefix = os.fsencode(top) + b"/"
+        self._database.create_function("is_present", 1, lambda name: os.path.lexists(prefix + name))
+        self._database.execute("DELETE FROM files WHERE NOT is_present(name)")
 
-    def list_unclaimed(self) -> Iterator[str]:
-        for (name,) in self._database.execute("SELECT name FROM files WHERE name NOT IN (SELECT name FROM claims)"):
+    def list_names(self) -> Iterator[str]:
+        for (name,) in self._database.execute("SELECT name FROM files"):
             yield os.fsdecode(name)
 
     def find_claim(self, name: str) -> Claim | None:
-        row = self._database.execute("SELECT digest, owner FROM claims WHERE name = ?", (os.fsencode(name),)).fetchone()
+        row = self._current.execute("SELECT digest, owner FROM claims WHERE name = ?", (os.fsencode(name),)).fetchone()
         return Claim(*row) if row else None
 
     def add_claim(self, name: str, claim: Claim) -> None:
-        self._database.execute("INSERT INTO claims VALUES (?, ?, ?)", (os.fsencode(name), *claim))
+        self._current.execute("INSERT INTO claims VALUES (?, ?, ?)", (os.fsencode(name), *claim))
 
     def add_directory(self, entry: FileEntry) -> None:
         """Of the owners that share a directory, the one that changed it last determines its time and mode."""
-        self._database.execute(
+        self._current.execute(
             "INSERT INTO directories VALUES (?1, ?2, ?3, ?4) ON CONFLICT (name) "
             "DO UPDATE SET mode = ?2, seconds = ?3, ns = ?4 WHERE (?3, ?4) > (seconds, ns)",
             (os.fsencode(entry.name), entry.mode, *divmod(entry.mtime_ns, 10**9)),
@@ -119,7 +125,7 @@ class DeliveryLog:
 
     def list_directories(self) -> Iterator[FileEntry]:
         """Each directory follows its content."""
-        for name, mode, seconds, ns in self._database.execute("SELECT * FROM directories ORDER BY name DESC"):
+        for name, mode, seconds, ns in self._current.execute("SELECT * FROM directories ORDER BY name DESC"):
             yield FileEntry(os.fsdecode(name), mode, seconds * 10**9 + ns, 0)
 
     def record_draft(self, name: str) -> None:
@@ -133,10 +139,10 @@ class DeliveryLog:
                 self._database.execute("DELETE FROM drafts WHERE pid = ?", (pid,))
 
 
-def _connect(path: Path) -> sqlite3.Connection:
+def _connect(path: str, schema: str) -> sqlite3.Connection:
     database = sqlite3.connect(path, LOCK_WAIT_S_MAX, isolation_level=None, check_same_thread=False)
     try:
-        database.executescript(_SCHEMA)
+        database.executescript(schema)
     except sqlite3.Error:
         database.close()
         raise

@@ -69,6 +69,8 @@ class LocalFiles:
         self._draft = f".coterie-{os.urandom(8).hex()}"
         """The name under which each file is written, in its own directory, before it is renamed."""
         self._draft_directory: PurePosixPath | None = None
+        self._shared_directory: PurePosixPath | None = None
+        """The last directory that has kept its name. It has that for every owner, so it need not be claimed again."""
         self._with_old_journals: list[str] = []
         self.problems = Notes()
         self.changed = Notes()
@@ -111,6 +113,9 @@ class LocalFiles:
             if not entry.is_directory:
                 self.unnamed.add(str(path))
             return
+        if str(path) in self._outputs and not entry.is_directory:  # a conflict would put a name beside the directory
+            self.problems.add(f"{path} was not written, because it is a file with the name of an output directory")
+            return
         try:
             with _explain_log_errors():
                 if entry.is_directory:
@@ -125,9 +130,13 @@ class LocalFiles:
 
     def _claim_directory(self, path: PurePosixPath, owner: int) -> PurePosixPath:
         """Return where the directory goes. That is elsewhere if another owner has a file in its way."""
+        if path == self._shared_directory:
+            return path
         claimed = PurePosixPath()
         for part in path.parts:
             claimed, _ = self._claim(claimed / part, Claim(_DIRECTORY, owner))
+        if claimed == path:
+            self._shared_directory = path
         return claimed
 
     def _claim(self, path: PurePosixPath, own: Claim) -> tuple[PurePosixPath, bool]:

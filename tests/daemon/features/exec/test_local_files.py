@@ -100,7 +100,8 @@ def replace_and_die(*arguments, replace=os.replace, **keywords):
     os.kill(os.getpid(), 9)
 
 os.replace = replace_and_die
-LocalFiles(Destination(sys.argv[1], ["out"]), False).write(FileEntry("out/db", 0o100644, 0, 6), io.BytesIO(b"second"), 1)
+files = LocalFiles(Destination(sys.argv[1], ["out"]), False)
+files.write(FileEntry("out/db", 0o100644, 0, 6), io.BytesIO(b"second"), 1)
 """
 
 
@@ -135,3 +136,10 @@ def test_only_the_first_names_are_kept_in_memory(tmp_path) -> None:
     files = deliver(tmp_path, [file(f"other/{number}", "") for number in range(NOTES_KEPT_MAX + 5)])
     assert len(files.unnamed) == NOTES_KEPT_MAX
     assert files.unnamed.total == NOTES_KEPT_MAX + 5
+
+
+def test_a_conflict_about_the_output_directory_writes_nothing_beside_it(tmp_path) -> None:
+    files = deliver(tmp_path, [file("out", "1")], [file("out/a", "2")], [file("out", "3")])
+    assert len(files.problems) == 2
+    assert [path.name for path in tmp_path.glob("out*")] == ["out"]
+    assert read_tree(tmp_path) == {"out/a": "2"}
