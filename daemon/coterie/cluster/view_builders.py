@@ -42,6 +42,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
 from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, Gate, get_gate, is_fork_request
 from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.lists.jobs import is_dispatcher
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.task import TaskView
@@ -258,6 +259,7 @@ def _build_job_view(
         is_tolerated=view.status == "failure" and view.spec.continue_on_error,
         is_protected=replica.finality.is_protected(run, view.spec.id),
         is_spare=replica.runs.is_spare(run, view.spec.id),
+        is_dispatcher=is_dispatcher(view.spec),
         placement_note=explain_placement(original_claim, replica) if visible_claim and original_claim else "",
     )
 

@@ -107,6 +107,8 @@ class JobView:
     """Set while the job is paused. A run that is placed as a whole can have several paused jobs."""
     is_spare: bool = False
     """Whether the job is a queued pilot of a list that does not wait for it."""
+    is_dispatcher: bool = False
+    """Whether the job hands out the items of a list. It needs no slot."""
     placement_note: str = ""
     """Why a running or finished job went to its machine."""
     is_tolerated: bool = False

@@ -19,7 +19,7 @@ from coterie.features.exec.outcome import DeliveryOptions, conclude, format_outp
 from coterie.features.exec.records import Destination, read_record, write_record
 from coterie.features.exec.watching import is_stopping, wait_for_run, wait_until_stopped
 from coterie_protocols.errors import NotFound, TryLater, UserError
-from coterie_protocols.names import DISPATCHER_LABEL, RUN_CHARS_SHOWN
+from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecRunDocument
@@ -203,7 +203,7 @@ class Session:
 
 
 def _has_queue(run: "RunDocument") -> bool:
-    return DISPATCHER_LABEL in run["jobs"][0]["labels"]
+    return run["jobs"][0].get("is_dispatcher", False)
 
 
 def _has_finished(run: "RunDocument") -> bool:

@@ -100,9 +100,10 @@ class Display:
         self.clear()
 
     def _show_wait(self, run: "RunDocument") -> None:
-        if any(job["status"] == "running" for job in run["jobs"]):
+        jobs = [job for job in run["jobs"] if not job.get("is_spare")]
+        if any(job["status"] == "running" and not job.get("is_dispatcher") for job in jobs):
             self._busy_at = time.monotonic()
-        reasons = (job["reason"] for job in run["jobs"] if job["status"] in ("queued", "waiting"))
+        reasons = (job["reason"] for job in jobs if job["status"] in ("queued", "waiting"))
         reason = next(filter(None, reasons), "")
         if reason and reason != self._reason and time.monotonic() > self._busy_at + QUIET_S:
             self.clear()

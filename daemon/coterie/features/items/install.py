@@ -21,7 +21,6 @@ from coterie.features.items.pilot.action import run_pilot_step
 from coterie.features.items.pilot.pilot import PilotServices
 from coterie.features.items.pilot.slots import LentSlots
 from coterie.features.items.reader import ResultReader
-from coterie.features.items.roles import is_dispatcher
 from coterie.features.items.service import ItemsService
 from coterie.node.interface import Node
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
@@ -30,6 +29,7 @@ from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotFound
 from coterie_protocols.names import PILOT_ACTION, RunId
+from coterie_protocols.scheduling.lists.jobs import is_dispatcher
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.stimuli import TaskResult
 
@@ -49,15 +49,14 @@ def install(host: FeatureHost) -> None:
     reader = ResultReader(service, journals)
 
     def find_task(task: StartTask) -> Callable[[LogWriter, ArtifactStore], Awaitable[TaskResult]] | None:
-        run = node.runs.get(task.run)
-        return partial(dispatchers.run, task) if run is not None and is_dispatcher(run, task.task) else None
+        return partial(dispatchers.run, task) if _find_list(node, task.run, task.task) else None
 
     async def run_pilot(call: ActionCall, job: RunningJob) -> None:
         memory = host.jobs.settings.job_limits.memory
         await run_pilot_step(pilots, memory=memory, part_bytes=host.settings.blob_bytes_max, call=call, job=job)
 
     async def list_artifacts(run: Run) -> list[Artifact]:
-        tasks = [task for task in run.specs if is_dispatcher(run, task)]
+        tasks = [spec.id for spec in run.specs.values() if is_dispatcher(spec)]
         return [artifact for task in tasks for artifact in await reader.list_artifacts(run, task)]
 
     extensions.find_daemon_task = find_task
@@ -93,8 +92,13 @@ def _add_routes(host: FeatureHost, reader: ResultReader) -> None:
         return StreamResponse(download, _BYTES)
 
 
-def _get_list(node: Node, run_id: str, job: str) -> Run:
+def _find_list(node: Node, run_id: str, job: str) -> Run | None:
     run = node.runs.get(RunId(run_id))
-    if run is None or not is_dispatcher(run, job):
+    return run if run is not None and job in run.specs and is_dispatcher(run.specs[job]) else None
+
+
+def _get_list(node: Node, run_id: str, job: str) -> Run:
+    run = _find_list(node, run_id, job)
+    if run is None:
         raise NotFound(f"run {run_id} has no list {job}", "pass the full ID of a run of `coterie exec --each`")
     return run

@@ -11,10 +11,10 @@ from coterie.features.items.journal.journal import Cursor, Excerpt, Journal, sel
 from coterie.features.items.journal.manifest import Blob, Manifest
 from coterie.features.items.journal.segments import read_segment_untrusted
 from coterie.features.items.journal.stored import StoredJournals, list_workers
+from coterie.features.items.live_claims import find_live_claim
 from coterie.features.items.messages import LINK_FAILURES, Page, Read
 from coterie.features.items.plan import VERSION
 from coterie.features.items.records import Record, encode_frame
-from coterie.features.items.roles import find_live_claim
 from coterie.features.items.service import ItemsService
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.job_files import Artifact

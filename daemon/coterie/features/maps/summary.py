@@ -12,7 +12,7 @@ from coterie.cluster.views import JobView, MapView, RunView
 from coterie.features.maps.progress import BoundedProgress
 from coterie.formats.humanize import format_duration
 from coterie.formats.map_progress import BatchProgress
-from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, ITEMS_SUFFIX
+from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX
 
 FAILURES_SHOWN_MAX: Final = 20
 _ENDED: Final = ("success", "failure", "cancelled", "skipped")
@@ -33,7 +33,7 @@ def summarize_maps(
                 part.id: _read_output(part) or get_live(run.run, part.id) or BatchProgress() for part in batches
             }
             yield _summarize(job, dividers[0], batches, progress, now_ms / 1000)
-        elif batches and DISPATCHER_LABEL in job.labels:
+        elif batches and job.is_dispatcher:
             report = _read_output(job) or get_live(run.run, job.id) or BatchProgress()
             yield _summarize_queue(job, batches, report, now_ms / 1000)
 

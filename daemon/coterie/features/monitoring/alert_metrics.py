@@ -93,7 +93,7 @@ class AlertMetrics(Collector):
             view = self._replica.runs.get_task(run, task)
             is_open = view.status is None and view.ready and view.state.phase != "claimed"
             is_unblocked = not self._replica.runs.get_concurrency_wait(run, view.spec)
-            if is_open and is_unblocked and get_gate(view.spec) is None:
+            if is_open and is_unblocked and get_gate(view.spec) is None and not self._replica.runs.is_spare(run, task):
                 yield self._replica.runs.get_ready_since_ms(run, task)
 
     def _collect_schedules(self) -> Iterable[Metric]:

@@ -39,10 +39,6 @@ def _run_role(arguments: list[str]) -> int:
             from coterie.features.exec.job.single import store_output
 
             store_output(invocation, SavedCapture(temporary).list_segments())
-        case ["executor"]:
-            from coterie.features.exec.executor.main import run_executor
-
-            return run_executor(invocation, temporary)
         case ["single"]:
             return _run_single(Launcher(invocation), temporary, output)
         case _:
@@ -71,6 +67,10 @@ def _state_cause(text: str) -> None:
 
 
 def main() -> int:
+    if sys.argv[1:] == ["executor"]:  # an action starts it, so it has no step outputs, and reports through its socket
+        from coterie.features.exec.executor.main import run_executor
+
+        return run_executor(Invocation.decode(os.environ.pop(INVOCATION_VARIABLE)), Path(os.environ["RUNNER_TEMP"]))
     try:
         return _run_role(sys.argv[1:])
     except* (UserError, OSError, UnicodeEncodeError) as errors:

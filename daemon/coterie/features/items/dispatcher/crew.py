@@ -8,11 +8,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from coterie.features.items.roles import find_live_claim, list_pilots
+from coterie.features.items.live_claims import find_live_claim
 from coterie.formats.humanize import truncate_to_line
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import IMPLICIT_LABELS, Cid, PeerId
+from coterie_protocols.scheduling.lists.jobs import list_pilots_of
 from coterie_protocols.scheduling.runs.run import Run
 
 DECLINED_S: Final = 20.0
@@ -32,14 +33,12 @@ class Crew:
     slots: dict[str, int] = field(default_factory=dict[str, int])
     """The slots that other jobs leave on the machines that have a pilot, or that can be expected to take one."""
     notices: list[str] = field(default_factory=list[str])
-    is_empty: bool = False
-    """Whether the list has to wait for a machine to come online or to resume."""
     problem: str = ""
     """Why no machine will run the remaining items."""
     _idle_since: dict[PeerId, float] = field(default_factory=dict[PeerId, float])
 
     def update(self, now: float) -> None:
-        pilots = list_pilots(self.run, self.dispatcher)
+        pilots = [self.run.specs[task] for task in list_pilots_of(self.run, self.dispatcher)]
         claims = filter(None, (find_live_claim(self.node, self.run, spec.id) for spec in pilots))
         self.claims = {claim.cid: claim.author for claim in claims}
         unfinished = [spec for spec in pilots if self.node.runs.get_task(self.run, spec.id).status is None]
@@ -53,7 +52,6 @@ class Crew:
         self.slots = {peer: max(1, free_slots.get(peer, 0)) for peer in (*self.claims.values(), *coming)}
         descriptions = {peer: self._describe(peer, reason) for peer, reason in unable.items()}
         self.notices = [f"{'set aside' if peer in failed else 'not helping'}: {descriptions[peer]}" for peer in unable]
-        self.is_empty = not eligible and not self.claims
         self.problem = ""
         if not self.claims and eligible and unable.keys() >= set(eligible) and failed.keys() & eligible:
             self.problem = f"no machine can start the command: {'; '.join(descriptions.values())}"

@@ -6,7 +6,7 @@ successor.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
@@ -283,8 +283,6 @@ class Dispatcher:
             if request.follows and request.cursor.count == len(self._committer.committed):
                 await commits.wait()
         excerpt, records = self._committer.committed.read(request.cursor)
-        if self._crew.is_empty:
-            excerpt = replace(excerpt, notices=(*excerpt.notices, "waiting for a machine that can run the items"))
         return Page(excerpt), b"".join(record.encode() for record in records)
 
 

@@ -16,8 +16,8 @@ from coterie.features.items.executor_frames import SETTINGS_VARIABLE, SOCKET_VAR
 from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
-from coterie.features.items.roles import find_dispatcher
 from coterie_protocols.names import PILOT_ACTION
+from coterie_protocols.scheduling.lists.jobs import find_dispatcher
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 
 
@@ -51,7 +51,7 @@ def _find_assignment(services: PilotServices, call: ActionCall, job: RunningJob)
     if run is None or dispatcher is None or not get_planned_authority(call.submission).is_trusted:
         raise ActionFailed(f"{PILOT_ACTION} is only for the jobs that `coterie exec` generates")
     owner = node.runs.get_owners(run)[-1]
-    return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher, None if owner == node.me else owner)
+    return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher.id, None if owner == node.me else owner)
 
 
 async def _run_process(call: ActionCall, command: JobCommand, executor: SandboxedExecutor) -> None:

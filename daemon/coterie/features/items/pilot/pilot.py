@@ -14,6 +14,7 @@ import trio
 
 from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.features.items.ledger.leases import Step, Verdict
+from coterie.features.items.live_claims import find_live_claim
 from coterie.features.items.messages import (
     LANES_MAX,
     LINK_FAILURES,
@@ -30,7 +31,6 @@ from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.pilot.slots import LentSlots, Permit, SlotPool, Tenant
 from coterie.features.items.plan import Item
 from coterie.features.items.records import Record, Row
-from coterie.features.items.roles import find_live_claim
 from coterie.features.items.service import ItemsService
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.ops import Saved
