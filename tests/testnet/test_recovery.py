@@ -238,7 +238,7 @@ def test_quorum_returns_after_one_of_three_voters_lost_its_database_and_another_
     assert_recovered(founder)
 
 
-@pytest.mark.parametrize("name", ["engine.db", "blobs/packed.db"])
+@pytest.mark.parametrize("name", ["engine.db", "blobs/packed.db", "blobs/attachments.db"])
 def test_other_corrupt_databases_are_moved_aside(open_shell: OpenShell, name: str) -> None:
     founder = open_shell("founder")
     (founder.data_dir / name).write_bytes(b"not a database" * 1000)

@@ -27,8 +27,8 @@ from support.service_harness import OTHER, REQUEST, ServiceHarness
 class RetentionHarness:
     """A member whose blob collector runs `days` days in the future."""
 
-    def __init__(self, directory: Path, history: EventBuilder | None = None) -> None:
-        self.node = ServiceHarness(directory, history)
+    def __init__(self, directory: Path, history: EventBuilder | None = None, **options) -> None:
+        self.node = ServiceHarness(directory, history, **options)
         self.days = 0.0
         self.limits = RetentionLimits(30.0, None)
         peer_harness = self.node.peer_harness
