@@ -21,6 +21,8 @@ class BlobRequest:
     blob: Cid
     offset: int = 0
     length: int | None = None
+    is_unverified: bool = False
+    """Whether the server may skip its own verification. The client tells it if the blob turns out to be wrong."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +79,8 @@ def encode_request(request: Request) -> bytes:
         case BlobRequest():
             offset_field = {"offset": request.offset} if request.offset else {}
             length_field = {} if request.length is None else {"length": request.length}
-            return encode({"kind": "blob", "cid": request.blob, **offset_field, **length_field})
+            unverified_field = {"unverified": True} if request.is_unverified else {}
+            return encode({"kind": "blob", "cid": request.blob, **offset_field, **length_field, **unverified_field})
         case ChunkListRequest():
             return encode({"kind": "chunks", "cid": request.blob})
         case AwaitRequest():
@@ -115,7 +118,8 @@ def decode_request_untrusted(data: bytes) -> Request:
         case "blob":
             offset = fields.integer("offset", 0, SEQ_MAX) if fields.has("offset") else 0
             length = fields.integer("length", 1, SEQ_MAX) if fields.has("length") else None
-            return BlobRequest(blob_cid_from_text_untrusted(fields.raw("cid")), offset, length)
+            is_unverified = fields.has("unverified") and fields.flag("unverified")
+            return BlobRequest(blob_cid_from_text_untrusted(fields.raw("cid")), offset, length, is_unverified)
         case "chunks":
             return ChunkListRequest(blob_cid_from_text_untrusted(fields.raw("cid")))
         case "await":

@@ -104,6 +104,7 @@ MESSAGES: dict[str, Message] = {
 REQUESTS: dict[str, Request] = {
     "blob": BlobRequest(blob_cid_from_digest(bytes(32))),
     "rest of a blob": BlobRequest(blob_cid_from_digest(bytes(32)), 1),
+    "unverified blob": BlobRequest(blob_cid_from_digest(bytes(32)), is_unverified=True),
     "head of a blob": BlobRequest(blob_cid_from_digest(bytes(32)), 0, 1),
     "await": AwaitRequest(blob_cid_from_digest(bytes(32)), 5),
     "chunk list": ChunkListRequest(blob_cid_from_digest(bytes(32))),

@@ -59,8 +59,9 @@ class _Redirected(Exception):
 class BlobDownload:
     """Produces the bytes of a blob from `position` on. The caller must verify them against the CID.
 
-    With `source_chunks`, only the parts of a source tree that no stored tree has are downloaded. `on_speed`
-    receives measurements in bytes per second.
+    With `source_chunks`, only the parts of a source tree that no stored tree has are downloaded. The sender then does
+    not hash the blob as well, so the caller must make it do so if the result is wrong. `on_speed` receives
+    measurements in bytes per second.
     """
 
     def __init__(
@@ -160,7 +161,8 @@ class BlobDownload:
         if self._source_chunks is not None:
             is_first_request = not self.position
             if is_first_request:
-                async with self._network.fetch(peer, encode_request(BlobRequest(self.cid, 0, HEAD_BYTES))) as chunks:
+                head = BlobRequest(self.cid, 0, HEAD_BYTES, is_unverified=True)
+                async with self._network.fetch(peer, encode_request(head)) as chunks:
                     async for chunk in chunks:
                         yield self._count(peer, chunk)
                 if self.position != HEAD_BYTES:  # the blob is small, or an older peer has ignored the length

@@ -34,6 +34,8 @@ STALL_TIMEOUT_S: Final = 120.0
 """How long a fetch may go without progress. There is no total limit, because large transfers can be slow."""
 REJOIN_S_MAX: Final = 10.0
 """How long to wait for a source that is online but disconnected, for example because its relay failed."""
+VERIFICATION_WAIT_S_MAX: Final = 10.0
+"""How long to wait for the sender of a wrong blob to verify its copy. It finishes that even if nobody waits."""
 CONNECTION_POLL_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 600.0
 ANNOUNCED_PLANS_MAX: Final = 16
@@ -300,7 +302,8 @@ class BlobFetcher:
     ) -> bool:
         """Fetch a blob, continuing wherever an earlier download or another peer stopped.
 
-        If the result is wrong, any of its parts may be at fault. Each peer is then asked for the whole blob.
+        If the result is wrong, any of its parts may be at fault. Each peer is then asked for the whole blob, which
+        makes it verify its copy and delete a damaged one.
         """
         offset = self._blobs.get_partial_size(cid)
         download = BlobDownload(self._network, cid, offset, self._source_chunks, self._speeds.record)
@@ -322,7 +325,8 @@ class BlobFetcher:
             return True
         for peer in peers:
             if not offset and not download.chunk_list and download.senders == {peer}:
-                continue  # it has just sent the whole blob
+                await self._request_verification(cid, peer)  # it has just sent the whole blob
+                continue
             try:
                 await self._receive(BlobDownload(self._network, cid), (peer,), member)
             except (Unreachable, BadMessage) as error:
@@ -330,6 +334,12 @@ class BlobFetcher:
             else:
                 return True
         return False
+
+    async def _request_verification(self, cid: Cid, peer: PeerId) -> None:
+        """Make a peer verify a blob that it has sent unverified, without sending it again."""
+        if self._source_chunks is not None:
+            with trio.move_on_after(VERIFICATION_WAIT_S_MAX):
+                await wait_until_stored(self._network, peer, AwaitRequest(cid))
 
     async def _receive(self, download: BlobDownload, peers: Sequence[PeerId], member: PeerId | None) -> None:
         self._fetching[download.cid].download = download

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterable, Mapping
 from contextlib import aclosing, asynccontextmanager, contextmanager
+from io import BufferedReader
 from os import SEEK_END
 from sys import maxsize
 from types import MappingProxyType
@@ -31,6 +32,8 @@ from coterie_protocols.sync.requests import (
 )
 
 CHUNK_BYTES: Final = 256 * 1024
+READ_BYTES: Final = 4 * CHUNK_BYTES
+"""How much a thread reads at once. Handing over a single chunk takes longer than reading it."""
 UPLOADS_MAX: Final = 256
 DOWNLOAD_START_S_MAX: Final = 1.0
 """How long a download may take to start. The requester may have learned of the run before this machine."""
@@ -77,8 +80,9 @@ def create_fetch_handler(
         request = decode_request_untrusted(data)
         match request:
             case BlobRequest():
-                is_resumed = request.offset != 0  # the blob was verified when the transfer began
-                if not (blobs.has(request.blob) if is_resumed else await blobs.verify(request.blob)):
+                is_resumed = request.offset != 0  # the request that began the transfer has settled the verification
+                needs_verification = not is_resumed and not request.is_unverified
+                if not (await blobs.verify(request.blob) if needs_verification else blobs.has(request.blob)):
                     raise BadMessage("blob not found")
                 ranges = [(request.offset, request.length or maxsize)]
                 is_probe = is_resumed and request.length is not None
@@ -170,28 +174,39 @@ async def _read_ranges(
     blobs: Blobs, cid: Cid, ranges: Iterable[tuple[int, int]], progress: UploadProgress | None
 ) -> AsyncGenerator[bytes]:
     """Yield ranges of a local blob, each given as an offset and a maximum length."""
-
-    def read(position: int, length: int) -> bytes:
-        file.seek(position)
-        return file.read(length)
-
     with _translate_read_errors("blob"), await trio.to_thread.run_sync(blobs.open_blob, cid) as file:
         size = file.seek(0, SEEK_END)
         for position, length in ranges:
             end = min(position + length, size)
-            for start in range(position, end, CHUNK_BYTES):
-                chunk = await trio.to_thread.run_sync(read, start, min(CHUNK_BYTES, end - start))
-                yield chunk
-                if progress is not None:
-                    progress.record(cid, start + len(chunk))
+            for start in range(position, end, READ_BYTES):
+                try:
+                    chunks = await trio.to_thread.run_sync(_read_chunks, file, start, end)
+                except OSError:
+                    file.close()  # a compressed blob cannot be deleted while it is open
+                    await blobs.verify(cid)  # deletes an unreadable copy, which the client has no way to notice
+                    raise
+                sent_position = start
+                for chunk in chunks:
+                    yield chunk
+                    sent_position += len(chunk)
+                    if progress is not None:
+                        progress.record(cid, sent_position)
+
+
+def _read_chunks(file: BufferedReader, start: int, end: int) -> list[bytes]:
+    """Read up to READ_BYTES of a range."""
+    end = min(end, start + READ_BYTES)
+    file.seek(start)
+    return [file.read(min(CHUNK_BYTES, end - position)) for position in range(start, end, CHUNK_BYTES)]
 
 
 async def read_blob(blobs: Blobs, cid: Cid, offset: int) -> AsyncGenerator[bytes]:
     """Yield a local blob in chunks, starting at `offset`. A negative offset counts from the end."""
-    async with trio.wrap_file(await trio.to_thread.run_sync(blobs.open_blob, cid)) as file:
-        await file.seek(resolve_log_offset(await file.seek(0, SEEK_END), offset))
-        while chunk := await file.read(CHUNK_BYTES):
-            yield chunk
+    with await trio.to_thread.run_sync(blobs.open_blob, cid) as file:
+        size = file.seek(0, SEEK_END)
+        for start in range(resolve_log_offset(size, offset), size, READ_BYTES):
+            for chunk in await trio.to_thread.run_sync(_read_chunks, file, start, size):
+                yield chunk
 
 
 @asynccontextmanager

@@ -3,9 +3,10 @@
 import io
 import os
 import random
+import sqlite3
 import tarfile
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import aclosing, asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -84,7 +85,7 @@ class Member:
         if self.is_old_release:
             if not isinstance(request, BlobRequest):
                 raise Unreachable("unknown kind")
-            request = replace(request, length=None)
+            request = replace(request, length=None, is_unverified=False)
         try:
             async with self._serve(ME, encode_request(request)) as chunks:
                 async for chunk in chunks:
@@ -219,6 +220,35 @@ async def test_damaged_partial_file_is_replaced(harness: Harness) -> None:
     (partial,) = (harness.directory / "incoming").iterdir()
     partial.write_bytes(bytes(MIB))
     await harness.fetch(NEW)
+
+
+async def test_a_transfer_is_hashed_only_by_its_receiver(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    verified = []
+    monkeypatch.setattr(harness.first.blobs, "verify_sync", verified.append)
+    await harness.fetch(FILES["pack"])
+    assert verified == []
+
+
+@pytest.mark.parametrize("data", [b"small", FILES["pack"], OLD], ids=["small", "large", "source tree"])
+async def test_a_sender_deletes_its_damaged_copy(harness: Harness, data: bytes) -> None:
+    cid = harness.publish(data)
+    with harness.first.blobs.get_path(cid).open("r+b") as file:
+        file.seek(len(data) // 2)
+        file.write(b"!?")
+    await harness.fetcher.require((cid,), (FIRST,))
+    assert harness.blobs.read_bytes(cid) == data
+    assert not harness.first.blobs.has(cid)
+
+
+async def test_a_sender_deletes_its_unreadable_copy(harness: Harness) -> None:
+    data = bytes(MIB)
+    cid = harness.publish(data)
+    harness.first.blobs.compress(*harness.first.blobs.list_blobs())
+    with closing(sqlite3.connect(harness.directory.parent / "first" / "packed.db")) as database, database:
+        database.execute("UPDATE content SET data = x'00'")
+    await harness.fetcher.require((cid,), (FIRST,))
+    assert harness.blobs.read_bytes(cid) == data
+    assert not harness.first.blobs.has(cid)
 
 
 async def test_wrong_start_from_one_member_does_not_disqualify_another(harness: Harness) -> None:

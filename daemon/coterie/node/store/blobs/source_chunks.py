@@ -112,6 +112,8 @@ class StoredSourceChunks:
     def _compute_list(self, cid: Cid) -> bytes | None:
         chunks, start = list[Chunk](), 0
         try:
+            if not self._blobs.verify_sync(cid):  # the list is cached, and would outlive a damaged copy
+                return None
             with self._blobs.open_blob(cid) as file:
                 for data in split_into_chunks(file):
                     if len(chunks) == CHUNKS_MAX:
