@@ -227,6 +227,7 @@ class JobDocument(TypedDict):
     environments: NotRequired[list[str]]
     pauses: NotRequired[list[PauseDocument]]
     is_spare: NotRequired[bool]
+    is_dispatcher: NotRequired[bool]
     placement_note: NotRequired[str]
     is_tolerated: NotRequired[bool]
     name: NotRequired[str]
