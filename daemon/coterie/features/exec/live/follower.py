@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import DaemonNotRunning, OptionalRoute
+from coterie.client.calls.connection import DaemonNotRunning, OptionalRoute, quote_segment
 from coterie.features.exec.live.shown_output import ShownOutput
 from coterie_protocols.errors import TryLater, UserError
 
@@ -63,7 +63,7 @@ class OutputFollower:
     def _show_next(self) -> int:
         """Return the number of bytes that have arrived."""
         offset = self._shown.position
-        piece: LiveOutputDocument = self._client.get(f"/v1/exec/{self._run}/stdout", offset=offset)
+        piece: LiveOutputDocument = self._client.get(f"/v1/exec/{quote_segment(self._run)}/stdout", offset=offset)
         data = b64decode(piece["data"])
         with self._printing:
             if self._stopped.is_set() or not piece["source"]:
