@@ -18,7 +18,8 @@ from coterie.features.exec.records import Destination
 from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
 from coterie_protocols.errors import UserError
 
-JOURNAL_SUFFIXES: Final = ("-wal", "-shm", "-journal", ".wal")
+WRITE_AHEAD_SUFFIXES: Final = ("-wal", ".wal")
+JOURNAL_SUFFIXES: Final = (*WRITE_AHEAD_SUFFIXES, "-shm", "-journal")
 """SQLite and DuckDB apply such a file to whichever database has the rest of its name."""
 NOTES_KEPT_MAX: Final = 200
 _DIRECTORY: Final = "directory"
@@ -197,7 +198,7 @@ class LocalFiles:
         existing = _hash_file(parent, path.name)
         earlier = self._log.find(name) if existing else Delivered("")
         is_replacing = existing not in ("", digest)
-        if is_replacing and not self._may_replace(name, existing, earlier):
+        if is_replacing and (not self._may_replace(name, existing, earlier) or self._has_local_log(parent, path)):
             self.changed.add(name)
             return
         has_old_journal = earlier.has_old_journal or (is_replacing and bool(self._list_journals(name)))
@@ -213,6 +214,15 @@ class LocalFiles:
 
     def _may_replace(self, name: str, digest: str, earlier: Delivered) -> bool:
         return self._force or digest in (earlier.digest, earlier.previous) or self._committed.contains(self._top / name)
+
+    def _has_local_log(self, parent: int, path: PurePosixPath) -> bool:
+        """A committed change to a database can be only in its write-ahead log. A reader leaves that file empty."""
+        for name in self._list_journals(str(path)):
+            if name.endswith(WRITE_AHEAD_SUFFIXES) and os.path.getsize(self._top / name):
+                digest = _hash_file(parent, PurePosixPath(name).name)
+                if not self._may_replace(name, digest, self._log.find(name)):
+                    return True
+        return False
 
     def _update_in_place(self, entry: FileEntry, parent: int, name: str) -> bool:
         """A program that has the file open keeps it. Return False if a hard link would share the change."""

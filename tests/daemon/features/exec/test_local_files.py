@@ -108,8 +108,7 @@ files.write(FileEntry("out/db", 0o100644, 0, 6), io.BytesIO(b"second"), 1)
 @pytest.mark.parametrize("text", ["second", "third"])
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_a_killed_client_leaves_no_draft_no_old_journal_and_no_local_change(tmp_path, moment: str, text: str) -> None:
-    deliver(tmp_path, [file("out/db", "first")])
-    (tmp_path / "out" / "db-wal").write_text("journal")
+    deliver(tmp_path, [file("out/db", "first"), file("out/db-wal", "journal")])
     assert subprocess.call([sys.executable, "-c", KILLED_CLIENT, tmp_path, moment]) == -signal.SIGKILL
     files = deliver(tmp_path, [file("out/db", text)])
     assert not files.changed
@@ -143,3 +142,11 @@ def test_a_conflict_about_the_output_directory_writes_nothing_beside_it(tmp_path
     assert len(files.problems) == 2
     assert [path.name for path in tmp_path.glob("out*")] == ["out"]
     assert read_tree(tmp_path) == {"out/a": "2"}
+
+
+@pytest.mark.parametrize(("log", "is_changed"), [("a transaction", True), ("", False)])
+def test_a_change_that_is_only_in_the_write_ahead_log_is_a_local_change(tmp_path, log: str, is_changed: bool) -> None:
+    deliver(tmp_path, [file("out/db", "first")])
+    (tmp_path / "out" / "db-wal").write_text(log)
+    assert bool(deliver(tmp_path, [file("out/db", "second")]).changed) == is_changed
+    assert (tmp_path / "out" / "db").read_text() == ("first" if is_changed else "second")
