@@ -18,14 +18,14 @@ class User:
         self.tree = home / "tree"
         self.tree.mkdir(parents=True)
 
-    def start(self, *arguments, verb: str = "exec", stdin=subprocess.DEVNULL) -> subprocess.Popen:
+    def start(self, *arguments, verb: str = "exec", stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) -> subprocess.Popen:
         command = [sys.executable, "-m", "coterie.cli", "--socket", self.daemon.socket, verb, *arguments]
         env = {**make_isolated_env(self.home), "KEY": "hidden-value"}
         return subprocess.Popen(
             command,
             cwd=self.tree,
             env=env,
-            stdout=subprocess.PIPE,
+            stdout=stdout,
             stderr=subprocess.PIPE,
             stdin=stdin,
             preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),

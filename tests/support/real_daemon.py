@@ -239,13 +239,20 @@ class ThreeDaemonCluster:
     def _start(self, directory: Path) -> None:
         self.founder.start().wait_until_ready()
         for name in ("two", "three"):
-            token = self.founder.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
-            join(directory / name, token, name, (), 2)
-            self.daemons.append(DaemonProcess(directory / name, settings=self._settings).start())
+            self.add(directory / name, self.invite())
         for daemon in self.daemons:
             daemon.wait_until_ready()
         for daemon in self.daemons:
             until(daemon.client.status, lambda document: document["connected"] == 2, START_S_MAX)
+
+    def invite(self) -> str:
+        return self.founder.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
+
+    def add(self, data_dir: Path, token: str) -> DaemonProcess:
+        """Start a new member, which has the name of its directory."""
+        join(data_dir, token, data_dir.name, (), 2)
+        self.daemons.append(DaemonProcess(data_dir, settings=self._settings).start())
+        return self.daemons[-1]
 
     @property
     def founder(self) -> DaemonProcess:

@@ -1,0 +1,200 @@
+"""The items of `coterie exec --each` on real daemons."""
+
+import hashlib
+import json
+import os
+import random
+import zipfile
+
+import pytest
+
+from coterie.client.calls.client import GIT_TIMEOUT_S
+from support.exec_user import WAIT_S_MAX, User, find_run, finish
+from support.git_repository import WorkTree
+from support.real_daemon import ThreeDaemonCluster, until
+
+pytestmark = pytest.mark.daemons
+
+SETTINGS = {"slots": 1, "isolation": "host", "lease_s": 10}
+MIB = 1024**2
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = ThreeDaemonCluster(tmp_path_factory.mktemp("lists"), **SETTINGS)
+    yield cluster
+    cluster.kill()
+
+
+@pytest.fixture
+def user(cluster, tmp_path) -> User:
+    return User(cluster.founder, tmp_path / "ann")
+
+
+def each(user, items, script: str) -> tuple[str, ...]:
+    """Return the last arguments of a command that runs `script` with each item as $1."""
+    user.write("list", "".join(f"{item}\n" for item in items))
+    return "--each", "list", "--", "sh", "-c", script, "sh", "{}"
+
+
+def read_records(stdout: bytes) -> list[dict]:
+    return [json.loads(line) for line in stdout.splitlines()]
+
+
+@pytest.mark.parametrize(("options", "slow", "printed"), [((), "b", "abc"), (("--unordered",), "a", "bca")])
+def test_results_arrive_while_an_item_still_runs(user, options, slow: str, printed: str) -> None:
+    gate = user.home / "gate"
+    os.mkfifo(gate)
+    script = f"[ $1 != {slow} ] || cat {gate}; echo $1 | tee out/$1"
+    process = user.start(*options, "--output", "out", *each(user, "abc", script))
+    early = os.read(process.stdout.fileno(), 2)
+    assert (user.tree / "out" / early.decode().strip()).read_bytes() == early
+    gate.write_text("")
+    lines = (early + finish(process, 0)[0]).decode().split()
+    assert sorted(lines) == sorted(printed)
+    assert lines[0] != slow
+    assert options or lines == list(printed)
+
+
+def test_only_the_last_try_of_an_item_is_delivered(user) -> None:
+    script = f"ls out; mkdir {user.home}/$1 && {{ echo early; touch out/$1.partial; exit 3; }}; echo $1 | tee out/$1"
+    records = read_records(user.run("--retries", "1", "--json", "--output", "out", *each(user, "ab", script))[0])
+    assert [(record["output"], record["tries"], record["files"]) for record in records] == [
+        ("a\n", 2, ["out/a"]),
+        ("b\n", 2, ["out/b"]),
+    ]
+    assert sorted(os.listdir(user.tree / "out")) == ["a", "b"]
+
+
+def test_tolerated_failures_are_listed_and_resumed(user) -> None:
+    script = f"echo $1; [ $1 != 3 ] || [ -e {user.home}/repaired ]"
+    stdout, stderr = user.run("--max-failures", "25%", "--failed", "rest", *each(user, range(4), script))
+    assert stdout == b"0\n1\n2\n"
+    assert (user.tree / "rest").read_text() == "3\n"
+    failed = read_records(user.read("--json")[0])[3]
+    assert (failed["status"], failed["exit_code"], failed["output"]) == ("failure", 1, "3\n")
+    (user.home / "repaired").touch()
+    assert user.run("--resume", find_run(stderr))[0] == b"0\n1\n2\n3\n"
+
+
+def test_the_failure_after_the_limit_stops_the_list(user) -> None:
+    stdout = user.run("--max-failures", "1", "--jobs", "1", "--json", *each(user, range(50), "false"), code=1)[0]
+    assert [record["status"] for record in read_records(stdout)] == ["failure"] * 2 + ["unfinished"] * 48
+
+
+def test_a_machine_whose_setup_fails_is_named_and_its_items_move(user) -> None:
+    setup = '[ "$RUNNER_NAME" != two ]'
+    script = f"until [ -e {user.home}/gate ]; do sleep 0.05; done"
+    process = user.start("--setup", setup, "--json", *each(user, range(9), script))
+    assert any(b"warning" in line and b"two" in line for line in process.stderr)
+    (user.home / "gate").touch()
+    assert "two" not in {record["machine"] for record in read_records(finish(process, 0)[0])}
+
+
+def test_a_list_fails_when_no_machine_has_the_program(user) -> None:
+    user.write("list", "a\nb\n")
+    assert "no-such-program" in user.run("--each", "list", "no-such-program", code=1)[1]
+
+
+def test_two_items_that_write_one_name_are_reported(user) -> None:
+    stderr = user.run("--output", "out", *each(user, "ab", "echo $1 >out/name"), code=1)[1]
+    assert "both wrote out/name" in stderr
+    assert {path.read_text() for path in (user.tree / "out").iterdir()} == {"a\n", "b\n"}
+
+
+def test_a_group_shares_its_output_directory(user) -> None:
+    script = "echo $1 >>out/$(($1 / 2))"
+    user.run("--batch-size", "2", "--output", "out", *each(user, range(5), script))
+    assert [(user.tree / "out" / name).read_text() for name in "012"] == ["0\n1\n", "2\n3\n", "4\n"]
+
+
+def test_the_files_can_be_downloaded_under_the_names_of_batches(user) -> None:
+    run = find_run(user.run("--output", "out", *each(user, "abc", "echo $1 >out/$1"))[1])
+    names = set()
+    for artifact in user.daemon.client.artifacts(run)["artifacts"]:
+        if artifact["name"].startswith("command.batch-") and artifact["name"].endswith(".files"):
+            finish(user.start(run, artifact["name"], "--output", "got", verb="download"), 0)
+            [blob] = user.daemon.data_dir.glob(f"blobs/**/{artifact['blob']}")
+            names |= {name.rpartition("/")[2] for name in zipfile.ZipFile(blob).namelist()}
+    assert names >= set("abc")
+    assert {path.name for path in (user.tree / "got").rglob("*") if path.is_file()} == set("abc")
+
+
+@pytest.mark.parametrize(
+    ("size_mib", "limits"),
+    [(5, {"blob_bytes_max": MIB, "log_bytes_max": MIB}), pytest.param(3072, {}, marks=pytest.mark.nightly)],
+)
+def test_a_file_that_is_larger_than_a_blob_goes_out_and_comes_back(tmp_path, size_mib: int, limits: dict) -> None:
+    cluster = ThreeDaemonCluster(tmp_path, **SETTINGS, **limits)
+    try:
+        user = User(cluster.founder, tmp_path / "ann")
+        generator = random.Random(0)
+        digest = hashlib.sha256()
+        with (user.tree / "large").open("wb") as file:
+            for _ in range(size_mib):
+                digest.update(chunk := generator.randbytes(MIB))
+                file.write(chunk)
+        process = user.start("--on", "two", "--each-file", "large", "--output", "out", "cp", "{}", "out/")
+        process.wait(10 * WAIT_S_MAX)
+        finish(process, 0)
+        with (user.tree / "out" / "large").open("rb") as file:
+            assert hashlib.file_digest(file, "sha256").digest() == digest.digest()
+    finally:
+        cluster.kill()
+
+
+CI = "on: push\njobs: {check: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}"
+TOTAL = 20_000
+
+
+def test_every_item_has_one_result_while_machines_come_and_go(tmp_path) -> None:
+    cluster = ThreeDaemonCluster(tmp_path, **SETTINGS)
+    try:
+        check_churn(cluster, tmp_path)
+    finally:
+        cluster.kill()
+
+
+def check_churn(cluster: ThreeDaemonCluster, tmp_path) -> None:
+    """From each 5,000th item on, all wait for a gate, so that the list outlasts each change."""
+    work = WorkTree.create(tmp_path / "app")
+    work.commit({".github/workflows/ci.yml": CI})
+    for daemon in cluster.daemons:
+        daemon.client.post("/v1/repositories", {"directory": str(work.directory)}, timeout_s=GIT_TIMEOUT_S)
+    token = cluster.invite()
+    user = User(cluster.founder, tmp_path / "ann")
+    script = f"""gate={tmp_path}/gate-$((($1 + 1) / 5000))
+        until [ -e $gate ]; do echo >$gate.reached; sleep 0.05; done
+        echo $1 $$ >out/$1; echo $1 $$"""
+
+    def open_gate(number: int) -> None:
+        (tmp_path / f"gate-{number}").touch()
+        until((tmp_path / f"gate-{number + 1}.reached").exists, bool, WAIT_S_MAX)
+
+    run = user.detach("--output", "out", *each(user, range(TOTAL), script))
+    open_gate(0)
+    dispatcher = cluster.find_job_daemon(cluster.founder.client.run(run), "command")
+    staying, drained = (daemon for daemon in cluster.daemons if daemon is not dispatcher)
+    reader = User(staying, tmp_path / "bob")
+    with (tmp_path / "records").open("wb") as records:
+        follower = reader.start(run, "--follow", "--json", "--output", "out", verb="output", stdout=records)
+    cluster.add(tmp_path / "four", token).wait_until_ready()
+    (tmp_path / "gate-1").touch()
+    dispatcher.kill()
+    open_gate(1)
+    assert drained.run_command("peer", "drain", "--no-wait").code == 0
+    work.commit({"change": ""})
+    open_gate(2)
+    open_gate(3)
+
+    def list_pushes() -> list[str]:
+        return [run["status"] for run in staying.client.runs(10)["runs"] if run["event"] == "push"]
+
+    until(list_pushes, ["success"].__eq__, WAIT_S_MAX)
+    (tmp_path / "gate-4").touch()
+    finish(follower, 0)
+    records = read_records((tmp_path / "records").read_bytes())
+    assert [record["item"] for record in records] == [str(number) for number in range(TOTAL)]
+    assert "four" in {record["machine"] for record in records}
+    files = {path.name: path.read_text() for path in (reader.tree / "out").iterdir()}
+    assert files == {record["item"]: record["output"] for record in records}
