@@ -158,3 +158,10 @@ def test_a_terminal_follows_the_command_to_another_machine(cluster, user) -> Non
     terminal.expect(b"th" if first == b"tw" else b"tw")
     terminal.open_gate()
     assert "replaces the standard output above" in terminal.finish()
+
+
+def test_a_full_disk_for_standard_output_is_an_error_that_drops_no_files(user) -> None:
+    with open("/dev/full", "wb") as full:
+        process = user.start("--output", "out", "sh", "-c", "echo row | tee out/file", stdout=full)
+    assert "cannot write the standard output: No space left" in finish(process, 2)[1]
+    assert (user.tree / "out" / "file").read_text() == "row\n"

@@ -42,7 +42,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
 from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, Gate, get_gate, is_fork_request
 from coterie_protocols.scheduling.claims.workers import is_for_workers
-from coterie_protocols.scheduling.lists.jobs import is_dispatcher
+from coterie_protocols.scheduling.lists.jobs import is_dispatcher, is_pilot
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.task import TaskView
@@ -218,7 +218,8 @@ def _build_job_view(
     reused_run = replica.runs.find_result_source(run, view.spec.id)
     original_claim = claim if reused_run is None else replica.runs.get_task_state(reused_run, view.spec.id).claim
     reuse = replica.runs.find_reuse_record(run, view.spec.id) if done else None
-    visible_claim = claim if running or done is not None else None
+    is_unused_pilot = is_pilot(view.spec) and done is not None and done.op.log is None and not done.op.reason
+    visible_claim = claim if running or (done is not None and not is_unused_pilot) else None
     approvers, approval_reason = _describe_pending_approval(view, replica, run)
     rejections = () if is_held or view.status is not None else find_rejections(view.spec, replica, run)
     attempts = build_attempt_views(run, view, replica)
@@ -258,7 +259,7 @@ def _build_job_view(
         pauses=pauses,
         is_tolerated=view.status == "failure" and view.spec.continue_on_error,
         is_protected=replica.finality.is_protected(run, view.spec.id),
-        is_spare=replica.runs.is_spare(run, view.spec.id),
+        is_spare=is_unused_pilot or replica.runs.is_spare(run, view.spec.id),
         is_dispatcher=is_dispatcher(view.spec),
         placement_note=explain_placement(original_claim, replica) if visible_claim and original_claim else "",
     )

@@ -106,7 +106,7 @@ class JobView:
     pauses: tuple[PauseView, ...] = ()
     """Set while the job is paused. A run that is placed as a whole can have several paused jobs."""
     is_spare: bool = False
-    """Whether the job is a queued pilot of a list that does not wait for it."""
+    """Whether the job is a pilot that its list does not wait for, or that has ended without running."""
     is_dispatcher: bool = False
     """Whether the job hands out the items of a list. It needs no slot."""
     placement_note: str = ""

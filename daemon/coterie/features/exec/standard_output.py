@@ -3,35 +3,40 @@
 import os
 import sys
 
+from coterie_protocols.errors import UserError
+
 
 class StandardOutput:
-    """Discards what is written after the reader has exited, as `head` does, so that the files are still delivered."""
+    """Discards what is written after a failure, as when `head` has exited, so that the files are still delivered."""
 
     def __init__(self) -> None:
-        self.is_closed = False
+        self._error: OSError | None = None
 
     def write(self, data: bytes, /) -> None:
         rest = memoryview(data)
         try:
-            while rest and not self.is_closed:  # with PYTHONUNBUFFERED, a write can be partial
+            while rest and self._error is None:  # with PYTHONUNBUFFERED, a write can be partial
                 rest = rest[sys.stdout.buffer.write(rest) :]
-        except BrokenPipeError:
-            self._discard()
+        except OSError as error:
+            self._discard(error)
 
     def flush(self) -> None:
         try:
             sys.stdout.buffer.flush()
-        except BrokenPipeError:
-            self._discard()
+        except OSError as error:
+            self._discard(error)
 
     def raise_if_closed(self) -> None:
         """Call this last. The error makes the command exit as any other does whose reader has exited."""
         self.flush()
-        if self.is_closed:
+        if isinstance(self._error, BrokenPipeError):
             raise BrokenPipeError
+        if self._error is not None:
+            hint = "the run keeps it: read it again with `coterie output`"
+            raise UserError(f"cannot write the standard output: {self._error.strerror}", hint)
 
-    def _discard(self) -> None:
+    def _discard(self, error: OSError) -> None:
         """What remains in Python's buffer must go somewhere, or every later flush would fail too."""
-        self.is_closed = True
+        self._error = error
         with open(os.devnull, "wb") as null:
             os.dup2(null.fileno(), sys.stdout.fileno())
