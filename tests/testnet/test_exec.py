@@ -52,7 +52,7 @@ def test_a_problem_is_named(user, arguments: list[str], code: int, message: str)
     assert message in user.run(*arguments, code=code)[1]
 
 
-def test_files_travel_by_batch_and_come_back_only_where_they_are_asked_for(cluster, user, tmp_path) -> None:
+def test_files_travel_with_their_items_and_come_back_only_where_they_are_asked_for(cluster, user, tmp_path) -> None:
     subprocess.run(["git", "init", "--quiet", user.tree], check=True)
     user.write(".gitignore", "*.png\nmodel\n")
     user.tree /= "sub"
@@ -89,7 +89,7 @@ def test_a_failure_says_what_it_has_replaced_and_notifies_nobody(user) -> None:
     assert (user.tree / "out" / "model").read_text() == "good\n"
 
 
-def test_a_machine_without_a_batch_gets_only_its_share_of_the_copies(cluster, user) -> None:
+def test_a_machine_without_items_gets_only_its_share_of_the_copies(cluster, user) -> None:
     for name in "abcd":
         user.write(f"in/{name}", name)
     own = user.daemon.client.status()["name"]
@@ -98,7 +98,7 @@ def test_a_machine_without_a_batch_gets_only_its_share_of_the_copies(cluster, us
     artifacts = user.daemon.client.artifacts(run)["artifacts"]
     blobs = [artifact["blob"] for artifact in artifacts if artifact["name"].startswith("inputs-")]
     copies = [sum(any(daemon.data_dir.glob(f"blobs/**/{blob}*")) for daemon in cluster.daemons) for blob in blobs]
-    assert copies == [2] * 4
+    assert copies == [2]
 
 
 def test_a_schedule_has_its_items(user) -> None:
@@ -114,7 +114,7 @@ def test_an_interrupted_run_keeps_its_finished_items(user) -> None:
     started.touch()
     user.write("list", "a\nb\nc\n")
     script = f'trap "exit 0" TERM INT; echo $1 | tee -a {started}; [ $(wc -l <{started}) != 2 ] || sleep 600'
-    process = user.start("--each", "list", "--batch-size", "3", "--failed", "rest", "--", "sh", "-c", script, "sh")
+    process = user.start("--each", "list", "--jobs", "1", "--failed", "rest", "--", "sh", "-c", script, "sh")
     until(started.read_text, lambda text: "b" in text, WAIT_S_MAX)
     process.send_signal(signal.SIGINT)
     stdout, stderr = finish(process, 130)

@@ -4,7 +4,7 @@ import hashlib
 import json
 import os
 import random
-import zipfile
+import re
 
 import pytest
 
@@ -111,14 +111,10 @@ def test_a_group_shares_its_output_directory(user) -> None:
 
 def test_the_files_can_be_downloaded_under_the_names_of_batches(user) -> None:
     run = find_run(user.run("--output", "out", *each(user, "abc", "echo $1 >out/$1"))[1])
-    names = set()
     for artifact in user.daemon.client.artifacts(run)["artifacts"]:
-        if artifact["name"].startswith("command.batch-") and artifact["name"].endswith(".files"):
+        if re.fullmatch(r"command\.batch-\d+\.files", artifact["name"]):
             finish(user.start(run, artifact["name"], "--output", "got", verb="download"), 0)
-            [blob] = user.daemon.data_dir.glob(f"blobs/**/{artifact['blob']}")
-            names |= {name.rpartition("/")[2] for name in zipfile.ZipFile(blob).namelist()}
-    assert names >= set("abc")
-    assert {path.name for path in (user.tree / "got").rglob("*") if path.is_file()} == set("abc")
+    assert sorted(os.listdir(user.tree / "got" / "files" / "out")) == ["a", "b", "c"]
 
 
 @pytest.mark.parametrize(
