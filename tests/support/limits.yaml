@@ -33,11 +33,26 @@ Job state:
   coterie.settings.volumes_setting:VOLUMES_MAX: Volumes of a machine
 
 Distributed maps and `coterie exec`:
-  coterie.engine.distributed.division:BATCHES_MAX: Batches of a map
+  coterie.engine.distributed.division:BATCHES_MAX: Batches of a Python map
   coterie.engine.distributed.division:PARALLEL_MAX: Items that a batch runs at the same time
-  coterie.features.exec.items:ITEMS_MAX: Items of `coterie exec`
+  coterie.features.items.plan:ITEMS_MAX: Items of `coterie exec`
   coterie.features.exec.items:LIST_BYTES_MAX: Size of the list of `--each`
   coterie.features.exec.items:ITEM_BYTES_MAX: Size of one item
+  coterie.features.items.plan:GROUP_ITEMS_MAX: Items that share an output directory with `--batch-size`
+  coterie.features.exec.lists.inputs:PACKS_MAX:
+    Total size of the files of `--each-file`, as a multiple of the setting `blob_bytes_max`
+  coterie.features.exec.lists.submission:PILOTS_MAX: Machines that run a list, or slots if it has resource labels
+  coterie.features.exec.lists.submission:SPARE_PILOTS: Machines or such slots that can join a list after its submission
+  coterie.features.items.ledger.ledger:LANES_PER_SLOT_MAX: Items that share one slot with `--jobs`
+  coterie.features.items.messages:LANES_MAX: Items of a list that one machine runs at the same time
+  coterie_protocols.scheduling.lists.due_pilots:BORROWERS_MAX: Lists that share the slots of one machine
+  coterie_protocols.scheduling.lists.slotless_claimer:DISPATCHERS_MAX: Lists whose items one machine hands out
+  coterie.features.items.ledger.backlog:WAITING_MAX: Items that wait for a retry. At this number, no new ones start.
+  coterie.features.items.ledger.machines:OWN_FAILURES_MAX:
+    Consecutive failures of a machine that succeed elsewhere, after which a list sets it aside
+  coterie.features.items.ledger.machines:ASIDE_S_MIN: Time for which it is first set aside
+  coterie.features.items.ledger.machines:ASIDE_S_MAX: Time to which that doubles
+  coterie.features.items.journal.journal:NOTICES_MAX: Warnings of a list
   coterie.features.exec.artifact_parts:PARTS_MAX:
     Parts of one command's output, and of its `--stdin`. Each has the size of the setting `blob_bytes_max`.
   coterie.features.state.command_step:OUTPUTS_MAX: Output directories of a command with `--state`
