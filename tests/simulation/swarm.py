@@ -214,7 +214,7 @@ class Swarm:
                 self._nursery.start_soon(machine.run)
                 self._nursery.start_soon(self._join_later, machine, self._joins[name])
             for fault in self._faults:
-                self._nursery.start_soon(self._suffer, fault)
+                self._nursery.start_soon(self.suffer, fault)
             await scene(self)
             self._nursery.cancel_scope.cancel()
 
@@ -228,7 +228,7 @@ class Swarm:
 
     # -- faults ---------------------------------------------------------------------------------------------------
 
-    async def _suffer(self, fault: Fault) -> None:
+    async def suffer(self, fault: Fault) -> None:
         match fault:
             case MessageLoss() | Duplicate() | Delay() | Slow() | Partition():
                 return  # handled by Weather

@@ -8,6 +8,7 @@ from contextlib import closing
 
 import pytest
 
+from coterie.client.calls.connection import StreamEnded
 from support.exec_user import WAIT_S_MAX, User, find_run, finish
 from support.real_daemon import ThreeDaemonCluster, until
 
@@ -73,6 +74,22 @@ def test_a_restart_keeps_the_shutdown_and_all_output(cluster, user, state) -> No
     assert "unclean" not in stderr
 
 
+def test_a_stop_without_a_quorum_keeps_the_shutdown(cluster, user, state) -> None:
+    process = start_crawler(user, *state, "--on", "two")
+    first, worker, third = cluster.daemons
+    for daemon in (first, third, worker):
+        assert daemon.run_command("down").code == 0
+        daemon.wait_for_exit()
+    run = find_run(finish(process, StreamEnded.exit_code)[1])
+    for daemon in cluster.daemons:
+        daemon.start()
+    for daemon in cluster.daemons:
+        daemon.wait_until_ready()
+    stdout, stderr = user.read(run, "--follow")
+    assert stdout == ALL_PAGES
+    assert "unclean" not in stderr
+
+
 def test_a_cancelled_command_can_be_read_and_continued(user, state) -> None:
     process = start_crawler(user, *state)
     process.send_signal(signal.SIGINT)
@@ -109,6 +126,32 @@ def test_a_new_run_gets_the_state_without_the_output_and_hears_of_a_crash(user) 
     assert stdout == b"file\n"
     assert "unclean" in stderr
     assert "unclean" not in user.run(*options, "true")[1]
+
+
+COUNTER = "echo >>data/rows; wc -l <data/rows; test -e {gate}"
+
+
+def test_the_output_starts_over_with_a_removed_state(user) -> None:
+    gate = user.home / "gate"
+    options = ("--state", "data", "--output", "data", "--name", "removed", "sh", "-c", COUNTER.format(gate=gate))
+    run = find_run(user.run(*options, code=1)[1])
+    run = find_run(user.run("--resume", run, code=1)[1])
+    assert user.daemon.run_command("state", "remove", "removed").code == 0
+    gate.touch()
+    assert user.run("--resume", run)[0] == b"1\n"
+
+
+def test_a_command_warns_at_its_end_if_its_state_was_rolled_back(user) -> None:
+    gate = user.home / "gate"
+    options = ("--state", "data", "--name", "rolled-back", "sh", "-c")
+    user.run(*options, "touch data/rows")
+    run = find_run(user.run(*options, COUNTER.format(gate=gate), code=1)[1])
+    run = find_run(user.run("--resume", run, code=1)[1])
+    assert user.daemon.run_command("state", "upload", "rolled-back", "--version", "1").code == 0
+    gate.touch()
+    stdout, stderr = user.run("--resume", run)
+    assert stdout == b"1\n2\n1\n"
+    assert "rows may be repeated or missing" in stderr.splitlines()[-1]
 
 
 def test_the_state_can_be_inside_the_output(user, state) -> None:

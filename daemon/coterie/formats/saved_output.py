@@ -32,6 +32,8 @@ class Marker(StrEnum):
     """At some time, it has continued from the files of a command that was still running."""
     INCOMPLETE = "incomplete"
     """The state was restored, but the output that belongs to it was lost."""
+    MISMATCHED = "mismatched"
+    """It has continued from a version of its named state that the saved output does not belong to."""
 
 
 def select_segments(names: Iterable[str]) -> list[str]:

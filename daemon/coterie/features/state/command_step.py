@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 from pathlib import PurePosixPath
 from typing import Annotated, Final
 
+import trio
 from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed
@@ -15,6 +16,7 @@ from coterie.features.state.command_files import CommandFiles
 from coterie.features.state.contents import SingleTree
 from coterie.features.state.keeper import Keeper
 from coterie.features.state.named.register import Register
+from coterie.features.state.output_pairs import Fit
 from coterie.features.state.paired_output import PairedOutput
 from coterie.features.state.snapshots import StateDirectory
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, DIRECTORY, OUTPUTS_INPUT, Marker
@@ -47,7 +49,7 @@ class CommandStep:
     async def run_named(self, named_keeper: Keeper, register: Register, name: str) -> None:
         step = StateStep(self.call, self.job, named_keeper)
         files = self._create_files()
-        contents = PairedOutput(step.directory, files, self.keeper)
+        contents = PairedOutput(step.directory, files, self.keeper, trio.from_thread.check_cancelled)
         await restore_contents(self.call, named_keeper, contents)
         previous = _find_previous_command(register, self.job.attempt, name)
         if previous is not None and previous.is_cancelled:
@@ -58,8 +60,10 @@ class CommandStep:
             )
         with translate_disk_errors(self.call.workspace.temp):
             files.open_pipe()
-            if contents.is_incomplete:
+            if contents.fit is Fit.INCOMPLETE:
                 files.mark(Marker.INCOMPLETE)
+            if contents.fit is Fit.UNKNOWN:
+                files.mark(Marker.MISMATCHED)
             if previous is not None and not previous.has_clean_exit:
                 files.mark(Marker.RUNNING)
         await step.start_saving(contents, files.is_stopping)

@@ -39,9 +39,7 @@ class Contents(Protocol):
 
     async def take_snapshot(self, pause: Pause, database: StateDatabase) -> Snapshot: ...
 
-    def confirm(self) -> None:
-        """Record that the keeper has saved the last snapshot."""
-        ...
+    async def save(self, keeper: Keeper, pause: Pause) -> Outcome: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,8 +54,8 @@ class SingleTree:
     async def take_snapshot(self, pause: Pause, database: StateDatabase) -> Snapshot:
         return await pause(lambda is_mapped: self.tree.take_snapshot(is_mapped, database))
 
-    def confirm(self) -> None:
-        """Do nothing, because the keeper frees what a save replaces."""
+    async def save(self, keeper: Keeper, pause: Pause) -> Outcome:
+        return await keeper.save(partial(self.take_snapshot, pause))
 
 
 async def unpack(tree: Tree, snapshot: Snapshot, database: StateDatabase) -> None:

@@ -189,7 +189,7 @@ class StateDatabase:
         try:
             for save in saves:
                 try:
-                    rebuilt._copy_tree(self, save.root)
+                    rebuilt.copy_tree(self, save.root)
                     rebuilt.replace_save(save.key, save.root, save.record)
                 except DamagedState:
                     damaged.append(save)
@@ -205,11 +205,12 @@ class StateDatabase:
         self.is_damaged = False
         return damaged
 
-    def _copy_tree(self, source: "StateDatabase", root: bytes) -> None:
+    def copy_tree(self, source: "StateDatabase", root: bytes, checkpoint: Callable[[], None] = lambda: None) -> None:
         if self.select_missing([root]):
+            checkpoint()
             block = source.get(root)
             for link in block.links:
-                self._copy_tree(source, link)
+                self.copy_tree(source, link, checkpoint)
             self.put(block)
 
     def delete(self) -> None:

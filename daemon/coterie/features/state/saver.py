@@ -116,9 +116,7 @@ class Saver:
             on_snapshot()
             return result
 
-        outcome = await self._keeper.save(partial(self._contents.take_snapshot, pause))
-        self._contents.confirm()
-        return outcome
+        return await self._contents.save(self._keeper, pause)
 
     def _describe(self, outcome: Outcome) -> str:
         if self._job.has_containers():

@@ -72,7 +72,12 @@ class SingleCommand:
         if capture.has(Marker.INCOMPLETE):
             raise UserError(
                 "the output is incomplete: the state has continued, but the output that was saved with it is lost",
-                "to repeat that work, roll the state back with `coterie state rollback`, and start a new run",
+                "to repeat that work, roll back with `coterie state upload NAME --version N`, and start a new run",
+            )
+        if capture.has(Marker.MISMATCHED):
+            self._warnings.append(
+                "check the output: rows may be repeated or missing, because the command continued from another version "
+                "of the state than its earlier output belongs to, as after a rollback, an upload or another run"
             )
         if capture.has(Marker.UNCLEAN):
             self._warnings.append(f"check the results: the command continued after an unclean stop, {UNCLEAN_RISK}")

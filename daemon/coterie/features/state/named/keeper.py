@@ -1,6 +1,7 @@
 """A job's use of a named state: as its writer for one turn, or as a reader."""
 
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, TypeVar
@@ -8,10 +9,11 @@ from typing import Final, TypeVar
 import trio
 
 from coterie.actions.runner.jobs.job_trace import JobTrace
+from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import UNCHANGED, Outcome, TakeSnapshot, TurnLost, Unpack
 from coterie.features.state.named.client import AnsweredCopy, NamedClient
 from coterie.features.state.named.lineage import Lineage
-from coterie.features.state.named.record import Record, Revision, Version, Writer
+from coterie.features.state.named.record import Basis, Record, Revision, Version, Writer
 from coterie.features.state.named.survey import Unavailable, format_arguments
 from coterie.features.state.snapshots import Snapshot
 from coterie.system.wall_clock import format_rfc3339
@@ -120,6 +122,19 @@ class TurnKeeper:
         self._holders: list[PeerId] = []
         self._is_copied = True
         self._has_recorded_progress = False
+        self.basis = Basis(0, (None,))
+
+    def open_database(self) -> AbstractAsyncContextManager[StateDatabase]:
+        return self._client.store.open(self._address)
+
+    def is_unchanged_since(self, earlier: Basis) -> bool:
+        """Return whether nobody has changed the state between an earlier writer's turn and the start of this one.
+
+        A rollback makes a new version. A removal leaves none, so only the records tell it from a new state.
+        """
+        if self._register.was_removed_after(self._address, earlier.position):
+            return False
+        return self.basis.versions[0] in earlier.versions
 
     async def restore(self, unpack: Unpack, write: Write) -> Outcome:
         predecessor = self._lineage.find_predecessor()  # this turn makes its own state the origin
@@ -136,13 +151,13 @@ class TurnKeeper:
                 "##[warning]The new default branch already has a state, and continues it. To get the former one's, "
                 f"run: coterie state download {format_arguments(self._node, predecessor)}"
             )
-        async with self._client.store.open(self._address) as database:
+        async with self.open_database() as database:
             await unpack(record.current.snapshot, database)
         warning = ""
         if record.is_from_disk:
             warning = (
-                "The machines with the state's last save have been restarted since. If they were restored from "
-                "backups, later saves are missing."
+                "The machines that hold the state have restarted. A restart loses no save, but if they were "
+                "restored from backups, the saves since then are missing."
             )
         summary = _describe_version(record.current) + self._describe_saver(record.current, record.saved_by)
         return Outcome(f"State {self._address.name} restored: {summary}.", warning)
@@ -164,6 +179,7 @@ class TurnKeeper:
             record = base.record
             if record.writer == self._writer:
                 self._has_turn = True
+                self.basis = Basis(base.position, (record.current,))
                 return record
             if not self._register.is_active(self._writer):
                 raise TurnLost
@@ -202,6 +218,10 @@ class TurnKeeper:
         self._require_turn(base)
         return base
 
+    def _require_quorum(self) -> None:
+        if obstacle := self._register.find_obstacle():
+            raise Unavailable(obstacle)
+
     def _require_turn(self, base: Revision) -> None:
         if base.record.writer != self._writer or not self._register.is_active(self._writer):
             raise TurnLost
@@ -218,14 +238,17 @@ class TurnKeeper:
             self._number = 1 + max(self._number, version.number if version else 0)
             time_ms = self._node.now().wall_ms
             version = Version(self._number, snapshot.root, snapshot.files, snapshot.size, time_ms, self._writer.run)
+        self.basis = self.basis.with_offer(version)
         await self._client.store.offer(base, version, self._node.me)
         return version
 
     async def save(self, take: TakeSnapshot) -> Outcome:
         if not self._has_turn:  # the final save has overtaken a periodic one
             return UNCHANGED
-        async with self._client.store.open(self._address) as database:
+        async with self.open_database() as database:
             snapshot = await take(database)
+            if not self._register.is_settled(self._address):
+                self._require_quorum()  # a job that is stopping has no time to wait for a decision that cannot come
             base = await self._read_own_turn()
             version = await self._store_locally(base, snapshot)
             is_unchanged = version == self._get_last_save(base)
@@ -235,6 +258,7 @@ class TurnKeeper:
             if is_unchanged and copy.holder is None:
                 return UNCHANGED
             await self._acknowledge(base, version, copy)
+        self.basis = replace(self.basis, versions=(version,))
         self._is_copied = copy.holder is not None
         if copy.holder is not None:
             self._holders = [copy.holder]
@@ -251,8 +275,7 @@ class TurnKeeper:
         is_witnessed_elsewhere = copy.holder is None or copy.answer.witnessed == version
         if witnesses == base.record.witnesses and is_witnessed_elsewhere and await holder.witness(base, version):
             return
-        if obstacle := self._register.find_obstacle():
-            raise Unavailable(obstacle)
+        self._require_quorum()
         record = self._attribute(replace(base.record, current=version, witnesses=witnesses))
         if not await ask_voters(self._client, partial(self._register.replace, base, record)):
             raise Unavailable("another machine is ending this job's turn")
@@ -262,7 +285,7 @@ class TurnKeeper:
         return Outcome(f"State {self._address.name} saved: {summary}, {copy.describe(self._node)}.")
 
     async def save_final(self, take: TakeSnapshot, write: Write) -> Outcome:
-        async with self._client.store.open(self._address) as database:
+        async with self.open_database() as database:
             snapshot = await take(database)
             base = await _persist(partial(read_settled, self._client, self._address), self._address.name, write)
             self._require_turn(base)

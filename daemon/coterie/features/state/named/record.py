@@ -13,6 +13,8 @@ from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.names import Cid, PeerId, RunId
 from coterie_protocols.scheduling.named_state.addresses import Address
 
+BASIS_OFFERS_MAX: Final = 15
+
 
 @dataclass(frozen=True, slots=True)
 class Version:
@@ -28,6 +30,27 @@ class Version:
     @property
     def snapshot(self) -> Snapshot:
         return Snapshot(self.root, self.files, self.size)
+
+
+@dataclass(frozen=True, slots=True)
+class Basis:
+    """What a writer's files continue. The next writer gets one of the `versions`, unless another changes the state.
+
+    They are the last acknowledged one, which is None for a new state, and then those that the writer has offered since.
+    `position` is that of the record with which its turn began.
+    """
+
+    position: Number
+    versions: tuple[Version | None, ...]
+
+    def with_offer(self, version: Version) -> "Basis":
+        if version in self.versions:
+            return self
+        acknowledged, *offers = (*self.versions, version)
+        return replace(self, versions=(acknowledged, *offers[-BASIS_OFFERS_MAX:]))
+
+    def without(self, root: str) -> "Basis":
+        return replace(self, versions=tuple(item for item in self.versions if item is None or item.root != root))
 
 
 @dataclass(frozen=True, slots=True)

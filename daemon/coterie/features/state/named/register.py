@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import takewhile
 
 from coterie.features.state.named.record import Record, Revision, Writer, parse_record_untrusted
 from coterie.formats.humanize import format_names
@@ -58,6 +59,12 @@ class Register:
         """Return whether no known change awaits the voters."""
         head = next(self.node.transitions.iterate_history(address.topic, address.subject), None)
         return head is None or self.node.transitions.get_state(head) == "confirmed"
+
+    def was_removed_after(self, address: Address, position: int) -> bool:
+        """Return whether a later record has no creator. Every turn and every upload names one."""
+        history = self.node.transitions.iterate_history(address.topic, address.subject)
+        later = takewhile(lambda transition: transition.position > position, history)
+        return any(transition.cursors.get("creator") == Record().to_cursors()["creator"] for transition in later)
 
     def is_active(self, writer: Writer | None) -> bool:
         """Return whether a writer's claim holds its task."""
