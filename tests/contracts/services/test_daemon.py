@@ -51,10 +51,11 @@ async def test_runs_are_listed_newest_first_and_found_by_prefix(subject: Subject
 
 async def test_every_operation_rejects_an_unknown_run(subject: Subject) -> None:
     daemon, overview = subject.daemon, subject.overview
-    for query in (daemon.run, daemon.list_artifacts, overview.explain):
+    for query in (daemon.run, overview.explain):
         with pytest.raises(NotFound):
             query(UNKNOWN_RUN)
     for call in (
+        lambda: daemon.list_artifacts(UNKNOWN_RUN),
         lambda: daemon.fetch_steps(UNKNOWN_RUN, False),
         lambda: daemon.cancel(UNKNOWN_RUN, ""),
         lambda: daemon.set_pinned(UNKNOWN_RUN, True),
@@ -69,7 +70,7 @@ async def test_every_operation_rejects_an_unknown_run(subject: Subject) -> None:
 
 async def test_unknown_jobs_and_artifacts_are_not_found(subject: Subject) -> None:
     daemon = subject.daemon
-    assert daemon.list_artifacts(subject.older) == ()
+    assert await daemon.list_artifacts(subject.older) == ()
     for stream in (
         daemon.open_artifact(subject.older, "missing"),
         daemon.open_log(subject.older, "missing", None, 0, False),

@@ -48,10 +48,10 @@ async def test_a_failed_job_keeps_its_artifacts_too(harness: ServiceHarness, aut
         store.add_artifact(Artifact("draft", blob, 6))
         store.delete_artifact("draft")
         store.add_cache(Cache("k", "v", "refs/heads/main", blob, 6))
-        assert harness.service.list_artifacts(run) == ()
+        assert await harness.service.list_artifacts(run) == ()
         harness.peer_harness.runner.finish("build", TaskResult("failure"))
         await harness.wait_for_status(run, "failure")
-        [view] = harness.service.list_artifacts(run[:6])
+        [view] = await harness.service.list_artifacts(run[:6])
         assert (view.name, view.id, view.size_bytes) == ("report", compute_artifact_id(artifact), 6)
         assert await read_artifact(harness, run, "report") == b"zipped"
         with pytest.raises(NotFound, match="no artifact 'draft'"):

@@ -124,7 +124,7 @@ async def test_artifacts_of_kept_jobs_belong_to_the_new_run(harness: ServiceHarn
         harness.peer_harness.runner.finish("build", TaskResult("success", artifacts=(Artifact("app", blob, 3),)))
         first = await run_to_completion(harness, results={"test (a)": "success", "test (b)": "failure"})
         second = await harness.service.rerun(first.run, RerunRequest(failed=True))
-        assert harness.service.list_artifacts(second.run) == harness.service.list_artifacts(first.run)
+        assert await harness.service.list_artifacts(second.run) == await harness.service.list_artifacts(first.run)
 
 
 async def test_a_rejected_rerun_explains_why(harness: ServiceHarness, autojump_clock: MockClock) -> None:

@@ -22,7 +22,6 @@ WARNINGS_OUTPUT: Final = "warnings"
 SINGLE_ARTIFACT: Final = "command.files"
 STDOUT_MEMBER: Final = "stdout/data"
 """A batch appends the output of each item that succeeds. The item's result is its offset and its length."""
-FILES_DIR: Final = "files"
 PLACEHOLDER: Final = re.compile(r"\{(/?)(\.?)\}")
 
 

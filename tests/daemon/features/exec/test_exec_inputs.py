@@ -18,7 +18,7 @@ from coterie_protocols.errors import UserError
 def test_lists_give_the_same_items_however_they_were_saved(tmp_path, encoding: str, end: str) -> None:
     lines = ["café", " a b", "c\u2028d"]
     (tmp_path / "list").write_bytes(end.join(lines).encode(encoding))
-    assert items.read_items(tmp_path / "list") == lines
+    assert list(items.read_items(tmp_path / "list")) == lines
 
 
 @pytest.mark.parametrize(

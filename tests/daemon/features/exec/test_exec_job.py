@@ -13,9 +13,10 @@ import pytest
 from coterie.engine.distributed.batch_journal import BatchJournal
 from coterie.engine.distributed.batches import Batch
 from coterie.features.exec import submission
+from coterie.features.exec.batches import job as batch
 from coterie.features.exec.command import exec_command
 from coterie.features.exec.invocation import Invocation
-from coterie.features.exec.job import batch, saved_capture
+from coterie.features.exec.job import saved_capture
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.launcher import Launcher
 from coterie.features.exec.job.left_behind import ChangeFinder
@@ -92,7 +93,7 @@ def test_items_are_retried_and_every_try_waits_for_the_rate(project, tmp_path, m
     (project / "list").write_text("2\n9\n")
     script = 'echo >>"tries-$1"; [ $(wc -l <"tries-$1") = "$1" ]'
     options = ["--each", "list", "--retries", "2", "--rate", "7/s"]
-    _, invocation = build_job([*options, "--", "sh", "-c", script, "sh"], "command--batch")
+    _, invocation = build_job([*options, "--", "sh", "-c", script, "sh"], "command--batch", [("0.6", "alive")])
     pacer = AsyncMock()
 
     @asynccontextmanager

@@ -9,6 +9,7 @@ import shutil
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
@@ -22,12 +23,13 @@ from coterie.engine.distributed.stored_results import ItemRow, StoredMap, name_f
 from coterie.engine.functions.archives import open_job_archives
 from coterie.engine.functions.runner_socket import ask_runner
 from coterie.engine.model import StepSpec
-from coterie.features.exec.invocation import FILES_DIR, STDOUT_MEMBER, STEP, name_inputs
+from coterie.features.exec.invocation import STDOUT_MEMBER, STEP, name_inputs
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.error_lines import write_log
-from coterie.features.exec.job.files import extract_inputs, require_plain_files
+from coterie.features.exec.job.files import extract_inputs
 from coterie.features.exec.job.launcher import Exit, Launcher
 from coterie.features.exec.job.running_command import CHECK_INTERVAL_S
+from coterie.formats.file_archive import FILES_DIR
 from coterie.formats.map_progress import BatchProgress
 from coterie.formats.retry_delays import compute_retry_delay
 from coterie_protocols.errors import UserError
@@ -49,7 +51,7 @@ def run_batch(launcher: Launcher, number: int, temporary: Path, output: Path) ->
 
     with (outbox / STDOUT_MEMBER).open("ab") as stdout:
         progress = anyio.run(run, stdout)
-    require_plain_files(outbox / FILES_DIR)
+    _require_plain_files(outbox / FILES_DIR)
     return 1 if progress.failed or launcher.is_stopping else 0
 
 
@@ -58,6 +60,17 @@ def _link_output(link: Path, target: Path) -> Path:
     link.parent.mkdir(parents=True, exist_ok=True)
     link.symlink_to(target)
     return link
+
+
+def _require_plain_files(top: Path) -> None:
+    """Raise UserError for what would otherwise be left out silently."""
+    if top.exists() and not top.is_dir():
+        raise UserError(f"{top.name} was not returned, because it is no longer a directory", "write files into it")
+    for path in chain([top], top.rglob("*")):
+        if path.is_dir() and not os.access(path, os.R_OK | os.X_OK):
+            raise UserError(f"the directory {path.name} was not returned, because it is unreadable", "change its mode")
+        if path != top and path.is_symlink() and not path.is_file():
+            raise UserError(f"the link {path.relative_to(top)} was not returned", "write a copy instead")
 
 
 @dataclass(frozen=True, slots=True)

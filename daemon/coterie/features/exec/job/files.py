@@ -4,7 +4,6 @@ import os
 import stat
 import time
 from collections.abc import Iterator, Sequence
-from itertools import chain
 from pathlib import Path
 from typing import Final
 from zipfile import ZipFile, ZipInfo
@@ -88,14 +87,3 @@ def _read_all(paths: Sequence[Path]) -> Iterator[bytes]:
         with path.open("rb") as file:
             while chunk := file.read(CHUNK_BYTES):
                 yield chunk
-
-
-def require_plain_files(top: Path) -> None:
-    """Raise UserError for what would otherwise be left out silently."""
-    if top.exists() and not top.is_dir():
-        raise UserError(f"{top.name} was not returned, because it is no longer a directory", "write files into it")
-    for path in chain([top], top.rglob("*")):
-        if path.is_dir() and not os.access(path, os.R_OK | os.X_OK):
-            raise UserError(f"the directory {path.name} was not returned, because it is unreadable", "change its mode")
-        if path != top and path.is_symlink() and not path.is_file():
-            raise UserError(f"the link {path.relative_to(top)} was not returned", "write a copy instead")
