@@ -5,28 +5,25 @@ import os
 import signal
 import sys
 from contextlib import asynccontextmanager, closing
-from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
 
 from coterie.engine.distributed.batch_journal import BatchJournal
 from coterie.engine.distributed.batches import Batch
-from coterie.features.exec import submission
 from coterie.features.exec.batches import job as batch
-from coterie.features.exec.command import exec_command
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job import saved_capture
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.launcher import Launcher
 from coterie.features.exec.job.left_behind import ChangeFinder
 from coterie.features.exec.job.saved_capture import SavedCapture
-from coterie.features.exec.options import Options
 from coterie.features.state.command_files import CommandFiles
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.snapshots import StateDirectory
 from coterie.formats.saved_output import DIRECTORY, Marker
 from coterie_protocols.errors import UserError
+from support.exec_submission import UPGRADED, Submitted
 
 KEYS_OF_0_6 = {"arguments", "directory", "env", "setup", "outputs", "retries", "timeout_s", "rate", "has_input_files"}
 
@@ -38,32 +35,9 @@ def project(tmp_path, monkeypatch):
     return tmp_path / "project"
 
 
-class FakeClient:
-    def __init__(self, machines) -> None:
-        self._machines = machines
-
-    def members(self):
-        worker = {"roles": ["work"], "labels": [], "slots": 1}
-        return {
-            "members": [
-                {**worker, "peer": version, "name": f"box-{version}", "version": version, "state": state}
-                for version, state in self._machines
-            ]
-        }
-
-    def send_source(self, tar):
-        return {"source": "source"}
-
-    def put_blob(self, file, route):
-        return {"cid": "blob"}
-
-
-def build_job(command_line: list[str], job: str = "command", machines=(("0.7", "self"),)):
+def build_job(command_line: list[str], job: str = "command", machines=UPGRADED):
     """Return the labels and the invocation that the client generates."""
-    values = exec_command.make_context("exec", command_line).params
-    options = Options(**{name: values[name] for name in Options.__slots__})
-    request = submission.Submission(FakeClient(machines), options, Path("..")).upload()
-    document = json.loads(request["text"])["jobs"][job]
+    document = Submitted(command_line, machines).jobs[job]
     return document["runs-on"], document["steps"][-1]["env"]["COTERIE_EXEC"]
 
 
