@@ -8,6 +8,8 @@ FIRST_LINE: Final = "The command's standard error follows."
 LAST_LINE: Final = "The command has ended."
 MARKER_LINES: Final = frozenset({FIRST_LINE, LAST_LINE, "::stop-commands::***", "::***::"})
 """They surround what a command has written to the log, and never explain a failure."""
+EXECUTOR_INPUT: Final = "executor"
+"""The input of the step in which a pilot runs its items."""
 
 
 def is_generated_script(script: str) -> bool:

@@ -117,6 +117,22 @@ def test_watch_suggests_logs_only_if_a_job_has_failed(cli: Cli, fake_daemon: Fak
         assert (result.code, "--log-failed" in result.err) == (1, has_logs)
 
 
+@pytest.mark.parametrize("reason", ["", "the disk is full"])
+def test_a_pilot_that_ends_with_its_list_shows_only_its_items(cli: Cli, fake_daemon: FakeDaemon, reason: str) -> None:
+    run = make_run_view(RUN_2)
+    failed = replace(run.jobs[0], status="failure", reason="", log=None)
+    dispatcher = replace(failed, id="command", job="command", is_dispatcher=True)
+    pilot = replace(failed, id="command--batch (001)", job="command--batch", reason=reason, log="log")
+    fake_daemon.run_views[RUN_2] = replace(run, status="failure", ended_at=run.submitted_at, jobs=(dispatcher, pilot))
+    lines = ["##[group]Run actions/checkout@v4", "##[endgroup]", "Unpacked 1 file", "##[group]convert", "with:"]
+    lines += ["  executor: program", "##[endgroup]", "Failed: a: exit code 1"]
+    fake_daemon.job_logs[pilot.id] = "".join(f"2026-11-21T12:00:01.000Z {line}\n" for line in lines).encode()
+    output = cli("logs", RUN_2, "--log-failed").out
+    assert "convert" in output
+    assert "Failed: a: exit code 1" in output
+    assert ("Unpacked" in output) == bool(reason)
+
+
 def test_a_duplicate_leads_to_the_run_that_counts_instead_of_a_rerun(cli: Cli, fake_daemon: FakeDaemon) -> None:
     run = make_run_view(RUN_2)
     ended = replace(run, ended_at=run.submitted_at, jobs=())

@@ -12,8 +12,9 @@ from coterie.cluster.diagnosis.failures import find_failed_steps, list_culprits
 from coterie.cluster.view_parsers import parse_steps
 from coterie.cluster.views import StepView
 from coterie.formats.documents import JobDocument, RunDocument
-from coterie.formats.log_lines import select_job_lines, select_step_lines
-from coterie_protocols.names import CALL_SEPARATOR
+from coterie.formats.generated_steps import EXECUTOR_INPUT
+from coterie.formats.log_lines import GROUP, TIMESTAMP_CHARS, select_job_lines, select_step_lines
+from coterie_protocols.names import BATCH_SUFFIX, CALL_SEPARATOR
 from coterie_protocols.results import BACKGROUND_FAILED, classify
 
 BLOCK_LINES: Final = 1_000
@@ -62,4 +63,25 @@ def _read_failed_lines(
             lines = split_lines(chunks)
             if run["placement"] == "run" and not is_local:
                 lines = select_job_lines(lines, job["id"])
-            yield from select_step_lines(lines, steps, group) if group else lines
+            if group:
+                lines = select_step_lines(lines, steps, group)
+            elif _is_dismissed_pilot(run, job):
+                lines = _select_item_lines(lines)
+            yield from lines
+
+
+def _is_dismissed_pilot(run: RunDocument, job: JobDocument) -> bool:
+    """Whether the job has failed only because its list has. It was stopped, so it has no records of its steps."""
+    pilots = {other["id"] + BATCH_SUFFIX for other in run["jobs"] if other.get("is_dispatcher")}
+    return job["job"] in pilots and not job["reason"]
+
+
+def _select_item_lines(log: Iterator[str]) -> Iterator[str]:
+    """Yield the heading of the step in which a pilot runs its items, and what follows the step's input."""
+    heading = ""
+    for line in log:
+        if line.startswith(GROUP, TIMESTAMP_CHARS):
+            heading = line
+        elif line.startswith(f"  {EXECUTOR_INPUT}: ", TIMESTAMP_CHARS):
+            yield heading
+            yield from log

@@ -21,6 +21,7 @@ from coterie.features.items.plan import (
     write_items,
     write_plan,
 )
+from coterie.formats.generated_steps import EXECUTOR_INPUT
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_ACTION, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
@@ -79,7 +80,7 @@ def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet) -> str:
     dispatcher["runs-on"].append(DISPATCHER_LABEL)
     step = builder.build_command("executor")
     del step["run"]
-    pilots = builder.build_job([CHECKOUT, {**step, "uses": f"{PILOT_ACTION}@v1", "with": {"executor": JOB_MODULE}}])
+    pilots = builder.build_job([CHECKOUT, {**step, "uses": f"{PILOT_ACTION}@v1", "with": {EXECUTOR_INPUT: JOB_MODULE}}])
     pilots["runs-on"].append(PILOT_LABEL)
     pilots["continue-on-error"] = True
     count, window = _count_pilots(plan, fleet)

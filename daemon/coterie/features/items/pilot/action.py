@@ -16,6 +16,7 @@ from coterie.features.items.executor_frames import SETTINGS_VARIABLE, SOCKET_VAR
 from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
+from coterie.formats.generated_steps import EXECUTOR_INPUT
 from coterie_protocols.names import PILOT_ACTION
 from coterie_protocols.scheduling.lists.jobs import find_dispatcher
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
@@ -27,7 +28,7 @@ async def run_pilot_step(
     """`memory` is the limit of each try. Raise ActionFailed, or UserError to release the claim."""
     assignment = _find_assignment(services, call, job)
     call.trace.block("it is the pilot of a list")
-    module = get_required_input(call, "executor")
+    module = get_required_input(call, EXECUTOR_INPUT)
     async with listen_to_job(call, SOCKET_VARIABLE, {}) as listener, trio.open_nursery() as nursery:
         settings = {"exchange": call.exchange.get_path(""), "part_bytes": part_bytes, "memory": memory}
         variables = {**call.variables, **call.env, SETTINGS_VARIABLE: json.dumps(settings)}
