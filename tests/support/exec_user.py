@@ -18,7 +18,9 @@ class User:
         self.tree = home / "tree"
         self.tree.mkdir(parents=True)
 
-    def start(self, *arguments, verb: str = "exec", stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) -> subprocess.Popen:
+    def start(
+        self, *arguments, verb: str = "exec", stdin=subprocess.DEVNULL, stdout=subprocess.PIPE
+    ) -> subprocess.Popen:
         command = [sys.executable, "-m", "coterie.cli", "--socket", self.daemon.socket, verb, *arguments]
         env = {**make_isolated_env(self.home), "KEY": "hidden-value"}
         return subprocess.Popen(

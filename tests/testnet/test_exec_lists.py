@@ -98,9 +98,9 @@ def test_a_list_fails_when_no_machine_has_the_program(user) -> None:
 
 
 def test_two_items_that_write_one_name_are_reported(user) -> None:
-    stderr = user.run("--output", "out", *each(user, "ab", "echo $1 >out/name"), code=1)[1]
+    stdout, stderr = user.run("--json", "--output", "out", *each(user, "ab", "echo $1 >out/name"), code=1)
     assert "both wrote out/name" in stderr
-    assert {path.read_text() for path in (user.tree / "out").iterdir()} == {"a\n", "b\n"}
+    assert [(user.tree / record["files"][0]).read_text() for record in read_records(stdout)] == ["a\n", "b\n"]
 
 
 def test_a_group_shares_its_output_directory(user) -> None:

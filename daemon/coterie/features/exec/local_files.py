@@ -96,38 +96,46 @@ class LocalFiles:
                     os.unlink(draft.name, dir_fd=parent)
         return self._open_log
 
-    def extract(self, archive: ZipFile, owner: int) -> None:
+    def extract(self, archive: ZipFile, owner: int) -> list[str]:
+        """Return the names that the files have here, without the directories."""
+        names: list[str] = []
         for entry, info in iter_entries(archive):
             with archive.open(info) as content:
-                self.write(entry, content, owner)
+                name = self.write(entry, content, owner)
+            if not entry.is_directory:
+                names.append(name)
+        return names
 
-    def write(self, entry: FileEntry, content: IO[bytes] | None, owner: int) -> None:
+    def write(self, entry: FileEntry, content: IO[bytes] | None, owner: int) -> str:
         """Write a file, or create a directory. `content` is read to its end, unless the file is refused.
 
-        `owner` is the number of the item or the batch that has written it, as the user counts them.
+        `owner` is the number of the item or the batch that has written it, as the user counts them. Return the file's
+        name, which has a suffix after a conflict.
         """
         path = PurePosixPath(entry.name)
         if ".." in path.parts or is_in_git(path) or "\0" in entry.name:
             self.problems.add(f"{path} was not written, because it leads into .git or out of its directory")
-            return
+            return entry.name
         if not is_within(str(path), self._outputs):
             if not entry.is_directory:
                 self.unnamed.add(str(path))
-            return
+            return entry.name
         if str(path) in self._outputs and not entry.is_directory:  # a conflict would put a name beside the directory
             self.problems.add(f"{path} was not written, because it is a file with the name of an output directory")
-            return
+            return entry.name
         try:
             with _explain_log_errors():
                 if entry.is_directory:
                     self._create_directory(entry, self._claim_directory(path, owner))
                 else:
                     assert content is not None, "a file has content"
-                    self._write_file(entry, content, self._claim_directory(path.parent, owner) / path.name, owner)
+                    directory = self._claim_directory(path.parent, owner)
+                    return str(self._write_file(entry, content, directory / path.name, owner))
         except NotADirectoryError:
             self.problems.add(f"{path} was not written, because a link or a file is in its way")
         except OSError as error:
             self.problems.add(f"cannot write {path}: {error.strerror or error}")
+        return entry.name
 
     def _claim_directory(self, path: PurePosixPath, owner: int) -> PurePosixPath:
         """Return where the directory goes. That is elsewhere if another owner has a file in its way."""
@@ -168,7 +176,7 @@ class LocalFiles:
             self._log.record(name, Delivered(_DIRECTORY))
         self._log.add_directory(FileEntry(name, entry.mode, entry.mtime_ns, 0))
 
-    def _write_file(self, entry: FileEntry, content: IO[bytes], path: PurePosixPath, owner: int) -> None:
+    def _write_file(self, entry: FileEntry, content: IO[bytes], path: PurePosixPath, owner: int) -> PurePosixPath:
         if path.parent != self._draft_directory:
             self._log.record_draft(str(path.parent / self._draft))
             self._draft_directory = path.parent
@@ -181,6 +189,7 @@ class LocalFiles:
             finally:
                 with suppress(FileNotFoundError):  # it has been renamed
                     os.unlink(self._draft, dir_fd=parent)
+        return path
 
     def _write_draft(self, entry: FileEntry, content: IO[bytes], parent: int) -> str:
         """Return the digest."""

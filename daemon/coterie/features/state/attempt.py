@@ -190,6 +190,11 @@ class AttemptKeeper:
             self._is_copied = True
         return self._describe_save(save, copy)
 
+    @property
+    def is_copied(self) -> bool:
+        """Whether another machine has taken the last save."""
+        return self._is_copied
+
     def _require_claim(self) -> None:
         run = self._node.runs.get(self._slot.run)
         claim = None if run is None else self._node.runs.get_task_state(run, self._slot.task).claim

@@ -34,8 +34,9 @@ class KeptParts:
             warn(outcome.warning)
         return parts
 
-    async def save(self, parts: Sequence[bytes]) -> None:
+    async def save(self, parts: Sequence[bytes]) -> bool:
         await self.keeper.save(lambda database: trio.to_thread.run_sync(_write_parts, parts, database))
+        return self.keeper.is_copied
 
 
 def _write_parts(parts: Sequence[bytes], database: StateDatabase) -> Snapshot:

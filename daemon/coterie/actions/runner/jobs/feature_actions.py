@@ -70,8 +70,8 @@ class SavedParts(Protocol):
         """Return the newest save of the task, or of the runs that it continues."""
         ...
 
-    async def save(self, parts: Sequence[bytes]) -> None:
-        """Return once another machine has the save too, or none can take it."""
+    async def save(self, parts: Sequence[bytes]) -> bool:
+        """Return True once another machine has the save too, or False if none can take it."""
         ...
 
 

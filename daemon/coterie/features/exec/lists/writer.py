@@ -17,7 +17,6 @@ from coterie.client.calls.connection import quote_segment
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.standard_output import StandardOutput
 from coterie.features.items.records import Part, Record, Row
-from coterie.formats.file_archive import iter_entries
 
 FETCH_S_MAX: Final = 7200.0
 """The daemon may have to fetch a large blob before it sends anything."""
@@ -66,14 +65,15 @@ class ResultWriter:
         """Return the names of those that are not directories."""
         row, data = record
         if row.has_archived_files:
-            archive = self._open_archive(row.parts)
-            self._files.extract(archive, row.position + 1)
-            return [entry.name for entry, _ in iter_entries(archive) if not entry.is_directory]
+            return self._files.extract(self._open_archive(row.parts), row.position + 1)
+        names: list[str] = []
         start = row.stdout_size
         for entry in row.files:
-            self._files.write(entry, io.BytesIO(data[start : start + entry.size]), row.position + 1)
+            name = self._files.write(entry, io.BytesIO(data[start : start + entry.size]), row.position + 1)
             start += entry.size
-        return [entry.name for entry in row.files if not entry.is_directory]
+            if not entry.is_directory:
+                names.append(name)
+        return names
 
     def iter_stdout(self, record: Record) -> Iterator[bytes]:
         row, data = record

@@ -55,6 +55,7 @@ UNSENT_MESSAGES_MAX: Final = 100_000
 COMMIT_PAUSE_FACTOR: Final = 15
 """After a commit, the next waits this many times as long as it took, so that commits use a fixed share of the time."""
 COMMIT_PAUSE_S_MAX: Final = 1.0
+_SINGLE_COPY: Final = "some results are only on {} until another machine can take a copy"
 
 
 @dataclass(slots=True)
@@ -271,6 +272,8 @@ class Dispatcher:
             self._commit_pause = trio.CancelScope()
             self._assign()
             await self._committer.commit()
+            if self._committer.has_lacked_copy and len(self._node.members.online) > 1:
+                self._add_notice(_SINGLE_COPY.format(self._node.members.get_name(self._node.me)))
             for session, serial in reported:
                 session.outbox.put(Committed(serial))
             self._commits.notify()

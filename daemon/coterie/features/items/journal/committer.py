@@ -35,16 +35,19 @@ class Committer:
         self._encoded_tail = bytearray().join(record.encode() for record in journal.tail)
         self.journal = journal
         self.committed = journal.copy()
+        self.has_lacked_copy = False
+        """Whether no other machine has taken a save or a blob of the last commit."""
 
     def append(self, records: Sequence[Record]) -> None:
         self.journal.append(records)
         self._encoded_tail += b"".join(record.encode() for record in records)
 
     async def commit(self) -> None:
+        self.has_lacked_copy = False
         if len(self._encoded_tail) > TAIL_BYTES_MAX:
             await self.seal()
         saved = self.journal.copy()
-        await self._saves.save([saved.manifest.encode(), bytes(self._encoded_tail)])
+        self.has_lacked_copy |= not await self._saves.save([saved.manifest.encode(), bytes(self._encoded_tail)])
         self.committed = saved
 
     async def seal(self) -> None:
@@ -54,6 +57,6 @@ class Committer:
             await trio.to_thread.run_sync(write_segment, file, self.journal.tail)
             file.flush()
             blob = Blob(await self._blobs.store(Path(file.name), self._task.run, self._task.account), file.tell())
-        await self._blobs.copy(blob.cid, self._task.run)
+        self.has_lacked_copy |= not await self._blobs.copy(blob.cid, self._task.run)
         self.journal.seal(blob)
         self._encoded_tail.clear()
