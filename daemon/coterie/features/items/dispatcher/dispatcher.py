@@ -76,6 +76,8 @@ class Dispatcher:
         self._node = crew.node
         self._items = items
         self._committer = committer
+        self._readable = committer.committed
+        """What a successor would restore. It cannot find the final manifest until the job's result names that."""
         self._crew = crew
         self._publish = publish
         self._sessions: dict[Cid, _Session] = {}
@@ -271,6 +273,7 @@ class Dispatcher:
             self._commit_pause = trio.CancelScope()
             self._assign()
             await self._committer.commit()
+            self._readable = self._committer.committed
             for session, serial in reported:
                 session.outbox.put(Committed(serial))
             self._commits.notify()
@@ -280,9 +283,9 @@ class Dispatcher:
 
     async def read(self, request: Read) -> Envelope:
         with self._commits.watch() as commits, trio.move_on_after(READ_WAIT_S_MAX):
-            if request.follows and request.cursor.count == len(self._committer.committed):
+            if request.follows and request.cursor.count == len(self._readable):
                 await commits.wait()
-        excerpt, records = self._committer.committed.read(request.cursor)
+        excerpt, records = self._readable.read(request.cursor)
         return Page(excerpt), b"".join(record.encode() for record in records)
 
 

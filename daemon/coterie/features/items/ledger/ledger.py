@@ -12,7 +12,7 @@ Invariants, which `check_invariants` verifies:
 
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import ceil, inf
 from typing import Final
 
@@ -118,12 +118,17 @@ class Ledger:
         self._expected = slots
 
     def join(self, claim: str, machine: str, leases: Iterable[Lease], now: float) -> None:
-        """Add a pilot with the leases that it still has, from this dispatcher or an earlier one. Groups start again."""
+        """Add a pilot with the leases that it still has, from this dispatcher or an earlier one.
+
+        Groups start again. A lease whose items are no longer its own still counts toward `plan.jobs` until it ends.
+        """
         self.leave(claim)
         pilot = self._pilots[claim] = _Pilot(machine)
         for lease in leases:
-            if not self._plan.is_grouped and lease.step is Step.SEPARATE and lease.request not in pilot.held:
-                self._hold(pilot, lease, filter(None, map(self._withdraw, lease.tries)), now)
+            if lease.step is Step.CLOSE_GROUP or lease.request in pilot.held:
+                continue
+            kept = () if self._plan.is_grouped else filter(None, map(self._withdraw, lease.tries))
+            self._hold(pilot, replace(lease, step=Step.SEPARATE), kept, now)
 
     def _withdraw(self, attempt: Try) -> Work | None:
         if not 0 <= attempt.position < self._plan.total or not 1 <= attempt.number <= self._plan.retries + 1:
@@ -295,7 +300,7 @@ class Ledger:
     ) -> list[Accepted]:
         """Apply the verdicts on tries of a lease, by position, and return the items that thereby have their results.
 
-        The lease ends unless it has the item that is still `running`. All its other items were not started.
+        The lease ends unless an item is still `running`. All its other items were not started.
         """
         pilot = self._pilots[claim]
         held = pilot.held.get(request)
@@ -303,7 +308,8 @@ class Ledger:
             return []
         ended = [(held.work.pop(position), verdicts[position]) for position in list(held.work) if position in verdicts]
         unstarted = [held.work.pop(position) for position in list(held.work) if position != running]
-        if not held.work:
+        is_still_running = running is not None and held.lease.step is Step.SEPARATE
+        if not held.work and not is_still_running:
             del pilot.held[request]
             self._lease_count -= 1
         if ended or held.work:
