@@ -1,4 +1,4 @@
-"""Fuzz every decoder: `python tests/fuzz/run.py --seconds 60 [--seed N] [--engine | --workflow]`.
+"""Fuzz every decoder: `python tests/fuzz/run.py --seconds 60 [--seed N] [--engine | --workflow | --items]`.
 
 With atheris installed, fuzzing is coverage-guided. Otherwise the test vectors are mutated at random. At the first
 exception other than BadMessage (or UserError, for the engine), prints the input in hex and exits with status 1.
@@ -30,7 +30,12 @@ def main() -> int:
     parser.add_argument("--plain", action="store_true", help="do not use atheris")
     parser.add_argument("--engine", action="store_true", help="fuzz engine files and documents")
     parser.add_argument("--workflow", action="store_true", help="fuzz workflow files, actions, expressions and plans")
+    parser.add_argument("--items", action="store_true", help="fuzz the records, journals and messages of lists")
     arguments = parser.parse_args()
+    if arguments.items:
+        from fuzz import item_targets
+
+        return run_plain(arguments.seconds, Random(arguments.seed), item_targets.corpus(), item_targets.try_all)
     if arguments.workflow:
         from fuzz import workflow_targets
 

@@ -115,6 +115,7 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
         make_fuzz_part("messages"),
         make_fuzz_part("engine files", "--engine"),
         make_fuzz_part("workflows", "--workflow"),
+        make_fuzz_part("lists", "--items"),
         *map(make_python_part, pythons),
         Part("simulation", 30, lambda _: simulation),
     ]

@@ -4,6 +4,7 @@ Commands and executors import this module, so it depends only on the standard li
 """
 
 import json
+import os
 import struct
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
@@ -18,6 +19,8 @@ FAILED_STDOUT_MEMBER: Final = "stdout/failed"
 FRAME_HEADER: Final = struct.Struct(">II")
 """The sizes of a frame's two parts: a JSON value, and bytes."""
 FRAME_BYTES_MAX: Final = 256 * 1024**2
+NAME_BYTES_MAX: Final = 16 * 1024
+"""A zip file allows 64 KiB for a name, and escaping can triple it."""
 
 
 class Part(NamedTuple):
@@ -130,9 +133,22 @@ def decode_row_untrusted(value: Any) -> Row:
     parts = tuple(Part(*_require_types(part, _PART_TYPES)) for part in row.parts)
     if min(row.position, row.stdout_size, row.stdout_offset, *(entry.size for entry in files)) < 0:
         raise BadMessage("a row has a negative number")
+    if not all(map(_can_archive, files)):
+        raise BadMessage("a row has an invalid file")
     if parts and files:
         raise BadMessage("a row has both an archive and files of its own")
     return row._replace(files=files, parts=parts)
+
+
+def _can_archive(entry: FileEntry) -> bool:
+    """A file that does not fit into a segment would stop every dispatcher that restores its record."""
+    try:
+        name = os.fsencode(entry.name)
+    except UnicodeEncodeError:
+        return False
+    is_valid_name = 0 < len(name) <= NAME_BYTES_MAX and b"\0" not in name and not name.endswith(b"/")
+    has_valid_numbers = 0 <= entry.mode < 2**16 and abs(entry.mtime_ns // 10**9) < 2**63
+    return is_valid_name and has_valid_numbers and not (entry.is_directory and entry.size)
 
 
 def _require_types(value: Any, types: tuple[type, ...]) -> list[Any]:

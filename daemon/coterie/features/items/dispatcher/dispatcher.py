@@ -16,6 +16,7 @@ from coterie.features.items.dispatcher.crew import Crew
 from coterie.features.items.dispatcher.item_list import ItemList
 from coterie.features.items.journal.committer import TAIL_BYTES_MAX, Committer
 from coterie.features.items.journal.journal import Journal
+from coterie.features.items.journal.manifest import require_valid_archive
 from coterie.features.items.ledger.leases import Accepted, Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.ledger.machines import OWN_FAILURES_MAX
@@ -176,6 +177,8 @@ class Dispatcher:
 
     def _apply_report(self, claim: Cid, session: _Session, report: Report, data: bytes) -> None:
         records = {record.row.position: record for record in iter_records_untrusted(data)}
+        for record in records.values():
+            require_valid_archive(record.row)
         required = self.ledger.list_possible_results(claim, report.request, report.verdicts, report.closes_group)
         if not records.keys() >= required:
             raise BadMessage("a report lacks the record of an item")

@@ -40,7 +40,7 @@ class ItemList:
                     self.plan = _decode_plan(member.read(PLAN_BYTES_MAX))
                 with zip_file.open(ITEMS_MEMBER) as member:
                     self._copy_lines(member)
-        except (BadZipFile, zlib.error, EOFError, KeyError, NotImplementedError, RuntimeError) as error:
+        except (BadZipFile, zlib.error, EOFError, KeyError, ValueError, RuntimeError) as error:
             raise BadMessage(f"its archive is malformed: {error}") from None
 
     def _copy_lines(self, member: IO[bytes]) -> None:

@@ -1,6 +1,7 @@
 """Names the blobs of a journal, and says which items each of them holds."""
 
 import io
+import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,7 +12,9 @@ from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.cluster.repair.local_files import BlobCid
 from coterie.features.items.plan import ITEMS_MAX
+from coterie.features.items.records import Row
 from coterie.formats.map_progress import FailedItem
+from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 
 MANIFEST_MEMBER: Final = "manifest.json"
@@ -109,8 +112,18 @@ def read_manifest_untrusted(path: Path) -> Manifest:
     try:
         with ZipFile(path) as archive, archive.open(MANIFEST_MEMBER) as member:
             return decode_manifest_untrusted(member.read(MANIFEST_BYTES_MAX))
-    except (BadZipFile, KeyError) as error:
+    except (BadZipFile, zlib.error, EOFError, KeyError, ValueError, RuntimeError) as error:
         raise BadMessage(f"the list's manifest is malformed: {error}") from None
+
+
+def require_valid_archive(row: Row) -> None:
+    """Raise BadMessage if a manifest that names the archive of a row could not be decoded again."""
+    if row.has_archived_files and not row.parts:
+        raise BadMessage("a row lacks its archive")
+    for part in row.parts:
+        blob_cid_from_text_untrusted(part.blob)
+        if part.size < 0:
+            raise BadMessage("a row has a negative number")
 
 
 def build_spans(positions: Iterable[int]) -> Iterator[Span]:

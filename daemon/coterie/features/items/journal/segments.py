@@ -20,7 +20,7 @@ from coterie.features.items.records import (
     decode_row_untrusted,
     parse_json_untrusted,
 )
-from coterie.formats.file_archive import add_entry, add_member, iter_entries
+from coterie.formats.file_archive import add_entry, add_member, escape_name, iter_entries
 from coterie_protocols.errors import BadMessage
 
 ROWS_MEMBER: Final = "rows.json"
@@ -39,11 +39,24 @@ def write_segment(file: IO[bytes], records: Sequence[Record]) -> None:
         for row, data in inline:
             start = row.stdout_size
             for entry in row.files:
-                suffix = f".batch-{row.position + 1:03}" if entry.name in names else ""
+                name = escape_name(entry.name)
+                suffix = _choose_suffix(name, row.position, names)
                 if not (suffix and entry.is_directory):
                     add_entry(archive, entry, io.BytesIO(data[start : start + entry.size]), suffix)
-                names.add(entry.name)
+                names.add(name + suffix)
                 start += entry.size
+
+
+def _choose_suffix(name: str, position: int, taken: set[str]) -> str:
+    """The item's number is not always enough, because a file can be named so, and a rerun repeats an item."""
+    if name not in taken:
+        return ""
+    suffix = numbered = f".batch-{position + 1:03}"
+    extra = len(taken)
+    while name + suffix in taken:
+        suffix = f"{numbered}-{extra}"
+        extra += 1
+    return suffix
 
 
 def _add_bytes(archive: ZipFile, name: str, data: bytes) -> None:
@@ -57,7 +70,7 @@ def read_segment_untrusted(path: Path) -> list[Record]:
             if sum(info.file_size for info in archive.infolist()) > SEGMENT_BYTES_MAX:
                 raise BadMessage("a segment of results is too large")
             return _read_records(archive)
-    except (BadZipFile, zlib.error, EOFError, KeyError, TypeError, NotImplementedError, RuntimeError) as error:
+    except (BadZipFile, zlib.error, EOFError, KeyError, TypeError, ValueError, OverflowError, RuntimeError) as error:
         raise BadMessage(f"a segment of results is malformed: {error}") from None
 
 

@@ -174,8 +174,8 @@ class SandboxedExecutor:
                 case FromExecutor.ARCHIVED:
                     rows = (_attach(decode_row_untrusted(row), archive) for row in frame["rows"])
                     progress.records += (Record(self._mask_row(row)) for row in rows)
-                case FromExecutor.SLOW if frame["position"] in progress.unreported and not archive.parts:
-                    reports.report(progress, running=frame["position"])
+                case FromExecutor.SLOW if not archive.parts:
+                    reports.report(progress, running=_get_leased_position(progress, frame))
                 case FromExecutor.NOTICE:
                     self._pass_notice(reports, self.mask(str(frame["topic"]), 64), str(frame["text"]))
                 case FromExecutor.UNABLE:
@@ -186,9 +186,7 @@ class SandboxedExecutor:
                     raise BadMessage(f"a frame of the type {frame['type']} is out of place")
 
     def _record_end(self, progress: Progress, frame: dict[str, Any], data: bytes, archive: _Archive) -> None:
-        position = frame["position"]
-        if position not in progress.unreported:
-            raise BadMessage("an item was not leased")
+        position = _get_leased_position(progress, frame)
         has_failed = frame["has_failed"] or archive.problem
         progress.verdicts[position] = Verdict.FAILED if has_failed else Verdict.SUCCEEDED
         if frame["row"] is not None:
@@ -216,6 +214,13 @@ class SandboxedExecutor:
         if len(self._topics) < TOPICS_MAX:
             self._topics.add(topic)
             reports.notify(Notice(topic, self.mask(text, NOTICE_CHARS_MAX)))
+
+
+def _get_leased_position(progress: Progress, frame: dict[str, Any]) -> int:
+    position = frame["position"]
+    if type(position) is not int or position not in progress.unreported:  # `true` and 1.0 are equal to 1
+        raise BadMessage("an item was not leased")
+    return position
 
 
 def _describe_lease(progress: Progress) -> dict[str, object]:
