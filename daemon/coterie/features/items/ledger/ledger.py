@@ -10,6 +10,7 @@ Invariants, which `check_invariants` verifies:
 - A lease is granted only while fewer than `plan.jobs` exist, and with a rate, it has a single try.
 """
 
+import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
@@ -173,16 +174,19 @@ class Ledger:
         self._backlog.advance(now)
         usable = self.machines.select_usable(self._list_willing(), now)
         self._choose_isolating(usable)
-        candidates = {claim: pilot for claim, pilot in self._pilots.items() if pilot.requests}
+        pilots = enumerate(self._pilots.items())
+        candidates = [(pilot.load, order, claim) for order, (claim, pilot) in pilots if pilot.requests]
+        heapq.heapify(candidates)
         granted: list[tuple[str, Lease]] = []
         while candidates and self._may_grant(now):
-            claim = min(candidates, key=lambda claim: candidates[claim].load)
-            pilot = candidates[claim]
+            _, order, claim = heapq.heappop(candidates)
+            pilot = self._pilots[claim]
             lease = self._continue_group(pilot, now) or self._start_work(claim, usable, now)
-            if lease is not None:
-                granted.append((claim, lease))
-            if lease is None or not pilot.requests:
-                del candidates[claim]
+            if lease is None:
+                continue
+            granted.append((claim, lease))
+            if pilot.requests:
+                heapq.heappush(candidates, (pilot.load, order, claim))
         return granted
 
     def find_deadline(self, now: float) -> float:
