@@ -16,6 +16,7 @@ from coterie.features.items.dispatcher.crew import Crew
 from coterie.features.items.dispatcher.item_list import ItemList
 from coterie.features.items.journal.committer import TAIL_BYTES_MAX, Committer
 from coterie.features.items.journal.journal import Journal
+from coterie.features.items.journal.manifest import require_valid_archive
 from coterie.features.items.ledger.leases import Accepted, Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.ledger.machines import OWN_FAILURES_MAX
@@ -77,6 +78,8 @@ class Dispatcher:
         self._node = crew.node
         self._items = items
         self._committer = committer
+        self._readable = committer.committed
+        """What a successor would restore. It cannot find the final manifest until the job's result names that."""
         self._crew = crew
         self._publish = publish
         self._sessions: dict[Cid, _Session] = {}
@@ -175,6 +178,8 @@ class Dispatcher:
 
     def _apply_report(self, claim: Cid, session: _Session, report: Report, data: bytes) -> None:
         records = {record.row.position: record for record in iter_records_untrusted(data)}
+        for record in records.values():
+            require_valid_archive(record.row)
         required = self.ledger.list_possible_results(claim, report.request, report.verdicts, report.closes_group)
         if not records.keys() >= required:
             raise BadMessage("a report lacks the record of an item")
@@ -272,6 +277,7 @@ class Dispatcher:
             self._commit_pause = trio.CancelScope()
             self._assign()
             await self._committer.commit()
+            self._readable = self._committer.committed
             if self._committer.has_lacked_copy and len(self._node.members.online) > 1:
                 self._add_notice(_SINGLE_COPY.format(self._node.members.get_name(self._node.me)))
             for session, serial in reported:
@@ -283,9 +289,9 @@ class Dispatcher:
 
     async def read(self, request: Read) -> Envelope:
         with self._commits.watch() as commits, trio.move_on_after(READ_WAIT_S_MAX):
-            if request.follows and request.cursor.count == len(self._committer.committed):
+            if request.follows and request.cursor.count == len(self._readable):
                 await commits.wait()
-        excerpt, records = self._committer.committed.read(request.cursor)
+        excerpt, records = self._readable.read(request.cursor)
         return Page(excerpt), b"".join(record.encode() for record in records)
 
 

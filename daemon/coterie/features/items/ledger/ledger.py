@@ -10,9 +10,10 @@ Invariants, which `check_invariants` verifies:
 - A lease is granted only while fewer than `plan.jobs` exist, and with a rate, it has a single try.
 """
 
+import heapq
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import ceil, inf
 from typing import Final
 
@@ -118,12 +119,17 @@ class Ledger:
         self._expected = slots
 
     def join(self, claim: str, machine: str, leases: Iterable[Lease], now: float) -> None:
-        """Add a pilot with the leases that it still has, from this dispatcher or an earlier one. Groups start again."""
+        """Add a pilot with the leases that it still has, from this dispatcher or an earlier one.
+
+        Groups start again. A lease whose items are no longer its own still counts toward `plan.jobs` until it ends.
+        """
         self.leave(claim)
         pilot = self._pilots[claim] = _Pilot(machine)
         for lease in leases:
-            if not self._plan.is_grouped and lease.step is Step.SEPARATE and lease.request not in pilot.held:
-                self._hold(pilot, lease, filter(None, map(self._withdraw, lease.tries)), now)
+            if lease.step is Step.CLOSE_GROUP or lease.request in pilot.held:
+                continue
+            kept = () if self._plan.is_grouped else filter(None, map(self._withdraw, lease.tries))
+            self._hold(pilot, replace(lease, step=Step.SEPARATE), kept, now)
 
     def _withdraw(self, attempt: Try) -> Work | None:
         if not 0 <= attempt.position < self._plan.total or not 1 <= attempt.number <= self._plan.retries + 1:
@@ -168,16 +174,19 @@ class Ledger:
         self._backlog.advance(now)
         usable = self.machines.select_usable(self._list_willing(), now)
         self._choose_isolating(usable)
-        candidates = {claim: pilot for claim, pilot in self._pilots.items() if pilot.requests}
+        pilots = enumerate(self._pilots.items())
+        candidates = [(pilot.load, order, claim) for order, (claim, pilot) in pilots if pilot.requests]
+        heapq.heapify(candidates)
         granted: list[tuple[str, Lease]] = []
         while candidates and self._may_grant(now):
-            claim = min(candidates, key=lambda claim: candidates[claim].load)
-            pilot = candidates[claim]
+            _, order, claim = heapq.heappop(candidates)
+            pilot = self._pilots[claim]
             lease = self._continue_group(pilot, now) or self._start_work(claim, usable, now)
-            if lease is not None:
-                granted.append((claim, lease))
-            if lease is None or not pilot.requests:
-                del candidates[claim]
+            if lease is None:
+                continue
+            granted.append((claim, lease))
+            if pilot.requests:
+                heapq.heappush(candidates, (pilot.load, order, claim))
         return granted
 
     def find_deadline(self, now: float) -> float:
@@ -295,7 +304,7 @@ class Ledger:
     ) -> list[Accepted]:
         """Apply the verdicts on tries of a lease, by position, and return the items that thereby have their results.
 
-        The lease ends unless it has the item that is still `running`. All its other items were not started.
+        The lease ends unless an item is still `running`. All its other items were not started.
         """
         pilot = self._pilots[claim]
         held = pilot.held.get(request)
@@ -303,7 +312,8 @@ class Ledger:
             return []
         ended = [(held.work.pop(position), verdicts[position]) for position in list(held.work) if position in verdicts]
         unstarted = [held.work.pop(position) for position in list(held.work) if position != running]
-        if not held.work:
+        is_still_running = running is not None and held.lease.step is Step.SEPARATE
+        if not held.work and not is_still_running:
             del pilot.held[request]
             self._lease_count -= 1
         if ended or held.work:
