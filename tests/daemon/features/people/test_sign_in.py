@@ -403,7 +403,7 @@ async def test_job_output_is_never_part_of_the_site(web: WebHarness, monkeypatch
     run = await web.push()
     web.member.runner.finish("build", TaskResult("failure"))
     await web.node.wait_for_status(run, "failure")
-    monkeypatch.setattr(DaemonService, "_find_artifacts", lambda *_: (artifact,))
+    monkeypatch.setattr(DaemonService, "_find_artifacts", AsyncMock(return_value=(artifact,)))
     await web.sign_in()
     for path in ("logs/build", "artifacts/report"):
         response = await web.browser.get(f"/v1/workflows/{run}/{path}")
