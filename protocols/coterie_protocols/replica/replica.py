@@ -431,7 +431,9 @@ class Replica:
             case ShutdownStarted():
                 ops, effects = self.scheduler.stop("the peer is shutting down", finish=stimulus.finish)
                 reaction.ops += ops
-                reaction.effects += [*effects, ViewChanged(None)]
+                reaction.effects += effects
+                if self.scheduler.held.values():  # dispatchers and pilots wait for `is_winding_down`
+                    reaction.effects.append(ViewChanged(None))
             case RetentionUpdated() if self.clock.partial_snapshot is not None:
                 pass  # not meaningful until the full clock has arrived
             case RetentionUpdated():
