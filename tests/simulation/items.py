@@ -116,7 +116,7 @@ class MortalSaves:
     async def save(self, parts):
         if self.process.cancel_scope.cancel_called:
             raise trio.Cancelled._create()
-        await self.parts.save(parts)
+        return await self.parts.save(parts)
 
 
 @dataclass(frozen=True)

@@ -8,6 +8,7 @@ from random import Random
 import pytest
 import trio
 
+from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.features.items.journal import committer
 from coterie.features.items.ledger.leases import Verdict
 from coterie.features.items.pilot.pilot import KILLED_EXIT_CODE
@@ -226,6 +227,19 @@ def test_a_machine_that_cannot_set_up_is_named_and_fails_nothing(tmp_path):
 
     check_results(world)
     assert world.notices == ["set aside: m1: the program is missing"]
+
+
+def test_results_that_no_other_machine_takes_are_reported(tmp_path, monkeypatch):
+    async def decline(*_):
+        return False
+
+    monkeypatch.setattr(RunBlobs, "copy", decline)
+    world = ItemSwarm(tmp_path, Plan(total=100))
+
+    world.run()
+
+    [dispatcher] = world.list_dispatchers()
+    assert world.notices == [f"some results are only on {dispatcher.machine} until another machine can take a copy"]
 
 
 def test_the_list_fails_if_no_machine_can_set_up(tmp_path):

@@ -12,8 +12,9 @@ WAIT_S_MAX = 240.0
 
 
 class User:
-    def __init__(self, daemon, home: Path) -> None:
+    def __init__(self, daemon, home: Path, python: Path | str = sys.executable) -> None:
         self.daemon = daemon
+        self.python = python
         self.home = home
         self.tree = home / "tree"
         self.tree.mkdir(parents=True)
@@ -21,7 +22,7 @@ class User:
     def start(
         self, *arguments, verb: str = "exec", stdin=subprocess.DEVNULL, stdout=subprocess.PIPE
     ) -> subprocess.Popen:
-        command = [sys.executable, "-m", "coterie.cli", "--socket", self.daemon.socket, verb, *arguments]
+        command = [self.python, "-m", "coterie.cli", "--socket", self.daemon.socket, verb, *arguments]
         env = {**make_isolated_env(self.home), "KEY": "hidden-value"}
         return subprocess.Popen(
             command,

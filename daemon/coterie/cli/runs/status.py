@@ -399,7 +399,8 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
     hints: list[str] = []
     if failed := [job["id"] for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]:
         callers = {job.rpartition(CALL_SEPARATOR)[0] for job in failed}  # their logs only list the called jobs
-        hints.append(f"logs: coterie logs {name} {quote(min(set(failed) - callers))}")
+        is_list = any(job.get("is_dispatcher") for job in run["jobs"])  # its items write to the logs of all pilots
+        hints.append(f"logs: coterie logs {name}" + ("" if is_list else f" {quote(min(set(failed) - callers))}"))
     if any(step["summary"] is None for job in jobs for step in job["steps"]):
         hints.append(f"summary: coterie summary {name}")
     if counterpart := run.get("duplicate_of"):
