@@ -6,7 +6,7 @@ import pytest
 
 from bench.installations import install_versions
 from coterie.app.init_and_join import join
-from support.exec_user import WAIT_S_MAX, User, find_run, finish
+from support.exec_user import WAIT_S_MAX, User, find_run
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
@@ -50,8 +50,8 @@ def test_an_earlier_machine_gets_batches_and_refuses_the_new_options(daemons, tm
 
 def test_the_batches_of_an_earlier_client_run_here(daemons, tmp_path) -> None:
     old, new = daemons
-    check_list(User(old, tmp_path / "ann", old.python), "current", "--on", "current")
-    assert User(new, tmp_path / "bob").read("--output", "out")[0] == b"a current\nb current\n"
+    run = find_run(check_list(User(old, tmp_path / "ann", old.python), "current", "--on", "current"))
+    assert User(new, tmp_path / "bob").read(run, "--output", "out")[0] == b"a current\nb current\n"
 
 
 def test_an_earlier_machine_is_named_and_its_client_never_succeeds_without_the_output(daemons, tmp_path) -> None:
@@ -62,4 +62,4 @@ def test_an_earlier_machine_is_named_and_its_client_never_succeeds_without_the_o
     old.wait_until_finished(run)
     for daemon in daemons:
         reader = User(daemon, tmp_path / daemon.data_dir.name, old.python)
-        assert "upgrade Coterie" in finish(reader.start(run, "--output", "out", verb="output"), 2)[1]
+        assert "upgrade Coterie" in reader.run("--resume", run, "--output", "out", code=2)[1]
