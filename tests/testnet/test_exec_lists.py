@@ -109,6 +109,26 @@ def test_a_group_shares_its_output_directory(user) -> None:
     assert [(user.tree / "out" / name).read_text() for name in "012"] == ["0\n1\n", "2\n3\n", "4\n"]
 
 
+@pytest.mark.parametrize("options", [(), ("--batch-size", "2")])
+@pytest.mark.parametrize(("setup", "top"), [("mkdir build", "build/.."), ("pwd >top", "$(cat top)")])
+def test_a_path_from_the_setup_mixes_up_no_files(user, options, setup: str, top: str) -> None:
+    names = [str(number) for number in range(6)]
+    for name in names:
+        user.write(f"in/{name}", name)
+    script = f'top={top}; {{ cat "$top/$1"; sleep 0.$(($2 * 7 % 4)); echo; }} >>"$top/out/$2"; echo $2'
+    options += ("--on", "two", "--jobs", "3", "--setup", setup, "--each-file", "in/*", "--output", "out")
+    stdout, stderr = user.run(*options, "sh", "-c", script, "sh", "{}", "{/}")
+    assert stdout.decode().split() == names
+    assert {path.name: path.read_text() for path in (user.tree / "out").iterdir()} == {n: f"{n}\n" for n in names}
+    assert "one at a time" in stderr
+
+
+def test_items_that_run_in_sequence_see_the_files_of_earlier_ones(user) -> None:
+    script = "cat token; echo $1 >new; mv new token"
+    options = ("--on", "two", "--jobs", "1", "--output", "out", "--setup", "echo 0 >token")
+    assert user.run(*options, *each(user, "1234", script))[0] == b"0\n1\n2\n3\n"
+
+
 def test_the_files_can_be_downloaded_under_the_names_of_batches(user) -> None:
     run = find_run(user.run("--output", "out", *each(user, "abc", "echo $1 >out/$1"))[1])
     for artifact in user.daemon.client.artifacts(run)["artifacts"]:

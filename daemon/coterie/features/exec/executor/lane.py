@@ -20,7 +20,7 @@ from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecuto
 from coterie.features.items.ledger.leases import Step
 from coterie.features.items.plan import Item
 from coterie.features.items.records import Row
-from coterie.formats.file_archive import Scan, escape_name, scan_outputs
+from coterie.formats.file_archive import escape_name
 
 GIVE_BACK_S: Final = 0.3
 """A lease that has taken this long starts no further try, because another lane may be free."""
@@ -30,6 +30,11 @@ _LEFTOVER: Final = (
     "an item left a process in the background, whose later output is not delivered; "
     "if you need that, end the script with `wait`"
 )
+_TAKING_TURNS: Final = (
+    "an item reached --output through a directory or a path from --setup, so its machine repeats the items that were "
+    "running, and then runs one at a time; to avoid that, write to a path that begins with $GITHUB_WORKSPACE"
+)
+_DOUBTFUL_GROUP: Final = "its files may be mixed up with those of an item that reached --output by a path from --setup"
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,10 +66,11 @@ class _Lease:
 class Lane:
     """`busy` is held during a lease."""
 
-    def __init__(self, shared: Shared, number: int, connection: Connection) -> None:
+    def __init__(self, shared: Shared, connection: Connection) -> None:
         self._shared = shared
         self._launcher = shared.launcher
-        self._number = number
+        self._group_tree: Tree | None = None
+        """A group's files stay in it between leases."""
         self._connection = connection
         self._results = Results(connection, shared.exchange, shared.part_bytes, shared.temporary)
         self._topics: set[str] = set()
@@ -82,32 +88,38 @@ class Lane:
 
     def _serve_or_give_up(self) -> None:
         try:
-            tree = self._shared.trees.open(self._number)
             self._warn("set-up", self._shared.trees.set_up_warning)
             while True:
                 request, lines = self._connection.receive()
                 with self.busy:
-                    self._run_lease(tree, _Lease(request, list(map(Item.decode, lines.splitlines()))))
+                    self._run_lease(_Lease(request, list(map(Item.decode, lines.splitlines()))))
         except OSError as error:
             self._connection.send(FromExecutor.UNABLE, reason=f"cannot use the job's files: {error}")
         while True:  # the pilot may still be sending inputs, and would not read the answer before they are taken
             self._connection.receive()
 
-    def _run_lease(self, tree: Tree, lease: _Lease) -> None:
+    def _run_lease(self, lease: _Lease) -> None:
+        trees = self._shared.trees
+        tree = self._group_tree or trees.take()
         tries = list(zip(lease.request["tries"], lease.items, strict=True))
         for attempt, item in tries:
             self._receive_input(tree, lease, attempt["position"], item)
         if lease.request["step"] == Step.OPEN_GROUP:
             self._reset(tree)
         if lease.request["step"] == Step.CLOSE_GROUP:
-            self._results.send_archive(tree.directory, self._scan(tree))
+            self._results.send_archive(tree.directory, tree.scan_outputs())
         for attempt, item in tries:
             if not lease.is_over and not self._run_try(tree, lease, attempt, item):
                 return
             if tree.remove_input(item.text):
                 self._warn("input", _LOST_INPUT.format(escape_name(item.text)))
-        for warning in tree.list_warnings(is_last_chance=lease.request["is_near_end"]):
-            self._warn(warning.partition(":")[0][-40:], warning)
+        for used in dict.fromkeys((tree, trees.checkout)):
+            for warning in used.list_warnings(is_last_chance=lease.request["is_near_end"]):
+                self._warn(warning.partition(":")[0][-40:], warning)
+        if lease.is_grouped:
+            self._group_tree = tree
+        else:
+            trees.give_back(tree)
         self._connection.send(FromExecutor.DONE)
 
     def _receive_input(self, tree: Tree, lease: _Lease, position: int, item: Item) -> None:
@@ -131,9 +143,6 @@ class Lane:
         self._results.clear()
         tree.empty_outputs()
 
-    def _scan(self, tree: Tree) -> Scan:
-        return scan_outputs(tree.directory, self._launcher.invocation.outputs)
-
     def _run_try(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item) -> bool:
         """Return False if this machine cannot start the command."""
         position = attempt["position"]
@@ -143,7 +152,7 @@ class Lane:
         offset = stdout.seek(0, os.SEEK_END)
         started_ms = time.time_ns() // 1_000_000
         started_at = time.monotonic()
-        ended = self._start(tree, lease, attempt, item, offset)
+        ended = self._start_in_turn(tree, lease, attempt, item, offset)
         if self._launcher.is_stopping:  # an interrupted command can exit with 0
             raise PilotGone
         if ended.is_machines_fault:
@@ -160,6 +169,24 @@ class Lane:
         is_spent = time.monotonic() > lease.started_at + GIVE_BACK_S or lease.returned_bytes > LEASE_BYTES_MAX
         lease.is_over |= is_spent
         return True
+
+    def _start_in_turn(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, offset: int) -> Exit:
+        """A try that may have left files in the checkout is repeated, once, because it then runs there alone."""
+        turns = self._shared.trees.turns
+        with turns.take() as is_alone:
+            if self._launcher.is_stopping:
+                raise PilotGone
+            if is_alone:
+                with tree.move_to_checkout(item.text) as checkout:
+                    return self._start(checkout, lease, attempt, item, offset)
+            ended = self._start(tree, lease, attempt, item, offset)
+            if not turns.is_try_doubtful():
+                return ended
+        self._warn("checkout", _TAKING_TURNS)
+        if lease.is_grouped and any(not entry.is_directory for entry in tree.scan_outputs().entries):
+            return Exit(1, _DOUBTFUL_GROUP)  # a repetition could append to those files twice
+        tree.empty_outputs()
+        return self._start_in_turn(tree, lease, attempt, item, offset)
 
     def _start(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, offset: int) -> Exit:
         position = attempt["position"]
@@ -200,7 +227,7 @@ class Lane:
         if is_result:
             self._results.keep(row, offset)
         if is_result and not lease.is_grouped:
-            scan = self._scan(tree)
+            scan = tree.scan_outputs()
             record = self._results.read_small(tree.directory, scan)
             row = record.row if record else self._results.send_archive(tree.directory, scan)[0]
             lease.is_over |= record is None

@@ -33,8 +33,8 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
         memory = MemoryWatch(settings["memory"])
         shared = Shared(launcher, trees, memory, Path(settings["exchange"]), settings["part_bytes"], temporary)
         while True:
-            request, _ = control.receive()
-            lanes.append(Lane(shared, request["lane"], Connection(address)))
+            control.receive()
+            lanes.append(Lane(shared, Connection(address)))
             threading.Thread(target=lanes[-1].serve, daemon=True).start()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)

@@ -1,7 +1,8 @@
-"""Gives each lane a tree in which it has its own input file and its own output directories.
+"""Gives each lease a tree in which it has its own input files and its own output directories.
 
-The first lane uses the checkout. The others get real directories with hard links to its files, and symbolic links to
-the directories that the set-up has made, which can be large. An edit in place is therefore shared, as it is locally.
+A tree has real directories with hard links to the checkout's files, and symbolic links to the directories that the
+set-up has made, which can be large. An edit in place is therefore shared, as it is locally. Paths through those
+directories lead back to the checkout, so that has a link to each input, and `CheckoutTurns` watches its outputs.
 """
 
 import os
@@ -9,15 +10,17 @@ import shutil
 import stat
 import threading
 import time
-from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Generator, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 
+from coterie.features.exec.executor.checkout_turns import CheckoutTurns
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.left_behind import ChangeFinder
 from coterie.features.items.plan import InputFile
-from coterie.formats.file_archive import escape_name, scan_outputs
+from coterie.formats.file_archive import Scan, escape_name, scan_outputs
 from coterie_protocols.errors import format_truncated_list
 
 SCAN_PAUSE_FACTOR: Final = 100
@@ -38,12 +41,18 @@ class Trees:
         """Those of the checkout, parents first."""
         self._entries: list[tuple[str, bool]] = []
         """Their other entries after the set-up, each with whether it is a directory."""
-        self._main: Tree | None = None
+        self._checkout: Tree | None = None
+        self._free: list[Tree] = []
+        self._lock = threading.Lock()
+        self._numbers = count()
+        self._pristine: set[str] = set()
+        """The names in the checkout's output directories while nothing has written there."""
+        self.turns = CheckoutTurns(self._has_stray_files)
         self.output_directories: list[str] = list(invocation.outputs)
         """What each try finds: the output directories, with the subdirectories that the set-up has made."""
         self.set_up_warning = ""
         self.touched_inputs: set[str] = set()
-        """The inputs in the source tree that have got their times. Every lane sees that change."""
+        """Placing these was not a change by the command."""
 
     def prepare_set_up(self) -> None:
         for name in self._outputs:
@@ -73,17 +82,39 @@ class Trees:
                 f"--setup wrote files that do not come back, because each item starts with an empty output directory: "
                 f"{format_truncated_list(files)}"
             )
-        self._main = Tree(self, self._source, self._home)
+        self._checkout = Tree(self, self._source, self._home)
+        self._checkout.empty_outputs()
+        self._pristine = {entry.name for entry in self._checkout.scan_outputs().entries}
 
-    def open(self, lane: int) -> "Tree":
-        assert self._main is not None, "lanes start after the set-up"
-        if self._is_shared or lane == 0:
-            return self._main
-        top = self._lanes_dir / str(lane) / self._source.name
+    @property
+    def checkout(self) -> "Tree":
+        assert self._checkout is not None, "lanes start after the set-up"
+        return self._checkout
+
+    def _has_stray_files(self) -> bool:
+        scan = self.checkout.scan_outputs()
+        return bool(scan.problems) or any(entry.name not in self._pristine for entry in scan.entries)
+
+    def take(self) -> "Tree":
+        """Prefer the tree that was used last, so that items that run one after the other see each other's files."""
+        if self._is_shared:
+            return self.checkout
+        with self._lock:
+            if self._free:
+                return self._free.pop()
+            number = next(self._numbers)
+        return self._create(self._lanes_dir / str(number) / self._source.name)
+
+    def give_back(self, tree: "Tree") -> None:
+        if not self._is_shared:
+            with self._lock:
+                self._free.append(tree)
+
+    def _create(self, top: Path) -> "Tree":
         for name in self._directories:
             (top / name).mkdir(parents=True, exist_ok=True)
         for name, is_directory in self._entries:
-            with suppress(FileNotFoundError):  # an item in the first lane has removed it
+            with suppress(FileNotFoundError):  # an item has removed it
                 _link(f"{self._source}/{name}", f"{top}/{name}", is_directory=is_directory)
         return Tree(self, top, self._home)
 
@@ -99,7 +130,7 @@ def _link(original: str, path: str, *, is_directory: bool) -> None:
 
 
 class Tree:
-    """The files of one lane, or of all lanes if the items have neither inputs nor outputs."""
+    """The files of one lease at a time, or the checkout. All leases share that if they have no inputs or outputs."""
 
     def __init__(self, trees: Trees, top: Path, home: Path) -> None:
         self._trees = trees
@@ -118,15 +149,45 @@ class Tree:
         for name in self._trees.output_directories:
             (self.directory / name).mkdir(parents=True, exist_ok=True)
 
+    def scan_outputs(self) -> Scan:
+        return scan_outputs(self.directory, self._trees.invocation.outputs)
+
+    @contextmanager
+    def move_to_checkout(self, item: str) -> Generator["Tree"]:
+        """Give the checkout a copy of an item's input, and this tree's output directories for the duration."""
+        checkout = self._trees.checkout
+        if item in self._inputs and (twin := self._find_twin(item)):
+            _replace_with_copy(twin, self.directory / item)
+        self._move_outputs(checkout)
+        yield checkout
+        checkout._move_outputs(self)
+
+    def _move_outputs(self, other: "Tree") -> None:
+        for output, target in zip(self._outputs, other._outputs, strict=True):
+            _remove(target)
+            if os.path.lexists(output):
+                shutil.move(output, target)
+
+    def _find_twin(self, item: str) -> Path | None:
+        """Return the path of an input in the checkout, unless it is in a directory that both share."""
+        twin = self._trees.checkout.directory / item
+        twin.parent.mkdir(parents=True, exist_ok=True)
+        return None if twin.parent.resolve() == (self.directory / item).parent.resolve() else twin
+
     def place_input(self, item: str, file: InputFile, chunks: Iterable[bytes]) -> None:
+        """It is never a link, which programs such as gzip refuse."""
         path = self.directory / item
+        self._trees.touched_inputs.add(item)
         if file.pieces is None:
-            self._trees.touched_inputs.add(item)
+            _replace_with_copy(path, path)
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.unlink(missing_ok=True)  # it could be a link to another lane's file
+            path.unlink(missing_ok=True)  # it could be a link to another tree's file
             with path.open("xb") as content:
                 content.writelines(chunks)
+            if twin := self._find_twin(item):
+                twin.unlink(missing_ok=True)
+                twin.symlink_to(path)
         os.chmod(path, file.mode & 0o1777 | stat.S_IRUSR)
         os.utime(path, ns=(file.mtime_ns, file.mtime_ns))
         self._inputs[item] = file, path.stat()
@@ -137,6 +198,8 @@ class Tree:
             return False
         file, before = self._inputs.pop(item)
         path = self.directory / item
+        if file.pieces is not None and (twin := self._find_twin(item)):
+            _remove(twin)
         try:
             after = path.stat()
         except OSError:
@@ -155,6 +218,12 @@ class Tree:
             warnings = self._changes.list_warnings()
             self._next_scan_at = started_at + SCAN_PAUSE_FACTOR * (time.monotonic() - started_at)
             return warnings
+
+
+def _replace_with_copy(path: Path, original: Path) -> None:
+    draft = path.with_name(f".coterie-{os.urandom(8).hex()}")
+    shutil.copy2(original, draft)
+    draft.replace(path)
 
 
 def _remove(path: Path) -> None:
