@@ -59,6 +59,8 @@ class LocalTree:
             if not found:
                 hint = "check the pattern; files in --output and --state directories do not count"
                 raise UserError(f"{option} {pattern!r} matches no file", hint)
+            if os.path.exists(pattern) and set(glob.glob(pattern, recursive=True)) - {pattern}:
+                print_message(f"warning: {option} {pattern!r} is the name of a file, so it is not used as a pattern")
             if os.path.isfile(pattern):
                 self._requested.update(found)
             names += found

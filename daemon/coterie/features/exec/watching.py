@@ -4,7 +4,7 @@ import re
 import sys
 import threading
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from coterie.cli.render.log_blocks import split_lines
 from coterie.cli.render.output import get_terminal_width, print_message, supports_color
@@ -34,6 +34,13 @@ _WARNING: Final = "##[warning]"
 _NOTICES: Final = ("Waiting for ", "State ", "The state ", "The job has no saved state", "The job starts without")
 """How the lines begin that say where a command's state comes from."""
 _SAVE: Final = re.compile(r"State (\S+ )?saved: ")
+
+
+class _Attempt(NamedTuple):
+    """Two machines can claim the same number at once. The one that loses has no log, or a short one."""
+
+    number: int
+    peer: str
 
 
 def wait_for_run(client: Client, run: str, shown: ShownOutput) -> "RunDocument":
@@ -74,8 +81,8 @@ class Display:
         self._client = client
         self._shown = shown
         self._output: OutputFollower | None = None
-        self._logs: dict[int, threading.Thread] = {}
-        self._attempt = 0
+        self._logs: dict[_Attempt, threading.Thread] = {}
+        self._attempt = _Attempt(0, "")
         self._reason = ""
         self._busy_at = self._printed_at = time.monotonic()
         self._has_bar = False
@@ -85,7 +92,7 @@ class Display:
         if maps := run.get("maps"):
             self._show_progress(maps[0])
         elif run["jobs"][0]["peer"]:
-            self._follow_log(run["run"], run["jobs"][0]["attempt"])
+            self._follow_log(run["run"], _Attempt(run["jobs"][0]["attempt"], run["jobs"][0]["peer"]))
             self._follow_output(run)
 
     def _follow_output(self, run: "RunDocument") -> None:
@@ -129,19 +136,19 @@ class Display:
             sys.stderr.flush()
             self._has_bar = False
 
-    def _follow_log(self, run: str, attempt: int) -> None:
+    def _follow_log(self, run: str, attempt: _Attempt) -> None:
         """Each attempt has a thread, because the log of a lost machine may never end."""
         self._attempt = attempt
         if attempt not in self._logs:
-            if self._logs:
-                print_message(f"the command was interrupted, and starts again (attempt {attempt})")
+            if self._logs and attempt.number > 1:
+                print_message(f"the command was interrupted, and starts again (attempt {attempt.number})")
             self._logs[attempt] = threading.Thread(target=self._print_log, args=(run, attempt), daemon=True)
             self._logs[attempt].start()
 
-    def _print_log(self, run: str, attempt: int) -> None:
+    def _print_log(self, run: str, attempt: _Attempt) -> None:
         is_command = False
         try:
-            for line in split_lines(self._client.log(run, STEP, attempt, follow=True)):
+            for line in split_lines(self._client.log(run, STEP, attempt.number, follow=True)):
                 text = line[TIMESTAMP_CHARS:]
                 if attempt != self._attempt:
                     return
@@ -153,7 +160,8 @@ class Display:
         except StreamEnded:
             print_message("the command's log has ended early, because a machine has stopped or is unreachable")
         except UserError as error:
-            print_message(f"cannot show the command's messages: {error.message}")
+            if attempt == self._attempt:
+                print_message(f"cannot show the command's messages: {error.message}")
 
     def wait_for_log(self) -> None:
         if self._logs:

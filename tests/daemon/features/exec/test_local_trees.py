@@ -145,3 +145,11 @@ def test_tracked_files_that_do_not_fit_are_reported(clone, tmp_path, capsys) -> 
     assert kept == set()
     assert packed == {".gitignore"}
     assert "too large with the 1 tracked file of --each-file" in capsys.readouterr().err
+
+
+def test_a_file_that_hides_a_pattern_is_reported(tmp_path, monkeypatch, capsys) -> None:
+    monkeypatch.chdir(tmp_path)
+    for name in ("a.txt", "*.txt", "b[1].txt"):
+        (tmp_path / name).touch()
+    assert LocalTree((), "").match_files("--each-file", ["*.txt", "b[1].txt"]) == ["*.txt", "b[1].txt"]
+    assert capsys.readouterr().err.count("not used as a pattern") == 1
