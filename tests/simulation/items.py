@@ -295,7 +295,7 @@ class ItemSwarm:
 
     async def strike(self, fault) -> None:
         """Return when the fault is over."""
-        await self.swarm._suffer(fault)
+        await self.swarm.suffer(fault)
 
     def run(self, scene=None, *, settles=True) -> None:
         """Run the list to its end alongside `scene`, while the client follows it. Then read all results again."""
