@@ -11,6 +11,7 @@ import trio
 from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.features.items.journal import committer
 from coterie.features.items.ledger.leases import Verdict
+from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.pilot.pilot import KILLED_EXIT_CODE
 from coterie.features.items.plan import Plan
 from simulation.faults import Crash, Partition, Pause, Restart
@@ -227,6 +228,25 @@ def test_a_machine_that_cannot_set_up_is_named_and_fails_nothing(tmp_path):
 
     check_results(world)
     assert world.notices == ["set aside: m1: the program is missing"]
+
+
+def test_lanes_that_outnumber_the_slots_keep_them_busy(tmp_path, monkeypatch):
+    """A pilot keeps the lanes that it has opened while it was the only one."""
+    monkeypatch.setattr(Ledger, "lanes_per_slot", property(lambda _: 3 if world.now() < START_S + 1 else 1))
+    world = ItemSwarm(tmp_path, Plan(total=80, jobs=8))
+
+    world.run()
+
+    assert world.ended_s - world.tries[0].started_s < 13
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_slot_is_shared_if_jobs_is_the_number_of_slots(tmp_path, seed):
+    world = ItemSwarm(tmp_path, Plan(total=24, jobs=8), seed=seed)
+
+    world.run()
+
+    assert {count_peak([item for item in world.tries if item.machine == name]) for name in world.workers} == {2}
 
 
 def test_results_that_no_other_machine_takes_are_reported(tmp_path, monkeypatch):

@@ -7,7 +7,7 @@ import json
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple
-from zipfile import ZipFile
+from zipfile import ZipFile, ZipInfo
 
 VERSION: Final = 1
 """Of the plan, and thereby of the items, the records, the journal and the messages."""
@@ -85,8 +85,8 @@ def write_items(archive: ZipFile, items: Iterable[Item]) -> None:
 
 
 def write_plan(archive: ZipFile, plan: Plan) -> None:
-    archive.writestr(PLAN_MEMBER, json.dumps(asdict(plan)))
-    archive.writestr(_REFUSAL_MEMBER, _REFUSAL)
+    archive.writestr(ZipInfo(PLAN_MEMBER), json.dumps(asdict(plan)))  # without the current time
+    archive.writestr(ZipInfo(_REFUSAL_MEMBER), _REFUSAL)
 
 
 def name_list(job: str) -> str:

@@ -49,6 +49,8 @@ class _Pilot:
     slots: int = 0
     is_ready: bool = False
     """Whether its set-up has ended."""
+    has_had_slots: bool = False
+    """Its machine lends them a moment after the set-up."""
     requests: dict[int, int] = field(default_factory=dict[int, int])
     """The number of each unanswered request, by lane."""
     held: dict[int, _Held] = field(default_factory=dict[int, _Held])
@@ -106,7 +108,7 @@ class Ledger:
     @property
     def lanes_per_slot(self) -> int:
         """How many tries must share each slot to reach `plan.jobs`. The first pilot must not take all of them."""
-        ready = [pilot for pilot in self._pilots.values() if pilot.is_ready]
+        ready = [pilot for pilot in self._pilots.values() if pilot.is_ready and pilot.has_had_slots]
         machines = {pilot.machine for pilot in ready}
         coming = sum(slots for machine, slots in self._expected.items() if machine not in machines)
         slots = max(1, self._plan.reservations, coming + sum(pilot.slots for pilot in ready))
@@ -158,6 +160,7 @@ class Ledger:
         pilot = self._pilots[claim]
         pilot.slots = slots
         pilot.is_ready = is_ready
+        pilot.has_had_slots |= slots > 0
 
     def request(self, claim: str, lane: int, request: int) -> None:
         pilot = self._pilots[claim]

@@ -73,6 +73,8 @@ class _Lane:
     number: int
     permit: Permit | None = None
     has_group: bool = False
+    is_asking: bool = False
+    """Whether it waits for the first answer to its request."""
 
 
 @dataclass(slots=True)
@@ -269,15 +271,26 @@ class Pilot:
         lane.permit = pool.renew(lane.permit, tenant, -1 if lane.has_group else lane.number)
         await lane.permit.is_granted.wait()
         answer = self._answers[self._reports.request(lane.number)] = _Answer()
+        lane.is_asking = True
         with trio.move_on_after(ANSWER_S_MAX):
             await answer.is_heard.wait()
+        lane.is_asking = False
         if answer.progress is None:
             pool.release(lane.permit)
+            lane.permit = None
             self._has_had_turn = True
             await answer.is_granted.wait()
-            lane.permit = pool.try_acquire(tenant)
+        lane.permit = lane.permit or pool.try_acquire(tenant) or self._take_asking_permit()
         assert answer.progress is not None, "a granted request has a lease"
         return answer.progress
+
+    def _take_asking_permit(self) -> Permit | None:
+        """A lease comes before a request. Otherwise, two lanes could take turns at giving an item back forever."""
+        for lane in self._lanes:
+            if lane.is_asking and lane.permit is not None:
+                permit, lane.permit = lane.permit, None
+                return permit
+        return None
 
     def _may_start(self, progress: Progress) -> bool:
         continues_group = progress.lease.step in (Step.CONTINUE_GROUP, Step.CLOSE_GROUP)
