@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Annotated, Final, Literal
-from zipfile import BadZipFile, ZipFile
+from zipfile import BadZipFile, ZipFile, ZipInfo
 
 from pydantic import Field, TypeAdapter, ValidationError
 
@@ -90,7 +90,7 @@ class Manifest:
     def encode_artifact(self) -> bytes:
         buffer = io.BytesIO()
         with ZipFile(buffer, "w") as archive:
-            archive.writestr(MANIFEST_MEMBER, self.encode())
+            archive.writestr(ZipInfo(MANIFEST_MEMBER), self.encode())  # without the current time
         return buffer.getvalue()
 
     def find_writer(self, record: int) -> str:
