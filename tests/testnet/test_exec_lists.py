@@ -195,7 +195,10 @@ def check_churn(cluster: ThreeDaemonCluster, tmp_path) -> None:
     reader = User(staying, tmp_path / "bob")
     with (tmp_path / "records").open("wb") as records:
         follower = reader.start(run, "--follow", "--json", "--output", "out", verb="output", stdout=records)
-    cluster.add(tmp_path / "four", token).wait_until_ready()
+    fourth = cluster.add(tmp_path / "four", token)
+    fourth.wait_until_ready()
+    # It knows only the founder's address at first, and the founder may be the machine that is killed.
+    until(fourth.client.status, lambda status: status["connected"] == 3, WAIT_S_MAX)
     (tmp_path / "gate-1").touch()
     dispatcher.kill()
     open_gate(1)
