@@ -216,10 +216,13 @@ def iter_entries(archive: ZipFile) -> Iterator[tuple[FileEntry, ZipInfo]]:
             continue
         metadata = _find_metadata(info.extra)
         if metadata is None:  # zip's own time is in the unknown time zone of the machine that wrote it
-            name, mode, mtime_ns = name.rstrip("/"), info.external_attr >> 16, time.time_ns()
+            name = name.rstrip("/")
+            mode = info.external_attr >> 16
+            mtime_ns = time.time_ns()
         else:
             _, mode, seconds, nanoseconds = _METADATA.unpack_from(metadata)
-            name, mtime_ns = os.fsdecode(metadata[_METADATA.size :]), seconds * _NS_PER_S + nanoseconds % _NS_PER_S
+            name = os.fsdecode(metadata[_METADATA.size :])
+            mtime_ns = seconds * _NS_PER_S + nanoseconds % _NS_PER_S
         yield FileEntry(name, _build_mode(mode, is_directory=info.is_dir()), mtime_ns, info.file_size), info
 
 
@@ -228,7 +231,8 @@ def _find_metadata(extra: bytes) -> bytes | None:
     while len(extra) >= _EXTRA_HEADER.size:
         kind, size = _EXTRA_HEADER.unpack_from(extra)
         end = _EXTRA_HEADER.size + size
-        data, extra = extra[_EXTRA_HEADER.size : end], extra[end:]
+        data = extra[_EXTRA_HEADER.size : end]
+        extra = extra[end:]
         if kind == _EXTRA_ID and data[:1] == bytes([_EXTRA_VERSION]):
             if len(data) <= _METADATA.size:
                 raise BadZipFile("the metadata of a file is truncated")
@@ -292,7 +296,8 @@ class PartWriter:
         self._end_part()
 
     def _end_part(self) -> None:
-        file, self._file = self._file, None
+        file = self._file
+        self._file = None
         if file is not None:
             file.close()
             self._on_part(Path(file.name))

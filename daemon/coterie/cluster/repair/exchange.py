@@ -211,7 +211,8 @@ def _split(files: Iterable[File]) -> Iterator[tuple[File, ...]]:
     for file in files:
         if count + 1 + len(file.series) > FILES_PER_REQUEST_MAX:
             yield tuple(batch)
-            batch, count = [], 0
+            batch = []
+            count = 0
         batch.append(file)
         count += 1 + len(file.series)
     if batch:

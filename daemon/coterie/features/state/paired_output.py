@@ -138,7 +138,8 @@ class PairedOutput:
     async def _add_spare(self, basis: Basis, source: StateDatabase, output_database: StateDatabase) -> Snapshot:
         """Copy the last snapshot. A new one could catch a command that has been told to stop meanwhile."""
         assert self._moment is not None, "a keeper takes its snapshot before it needs the voters"
-        state, output = self._moment.state, self._moment.output
+        state = self._moment.state
+        output = self._moment.output
         spare = Spare(bytes.fromhex(state.root), bytes.fromhex(output.root), state.size, basis)
         await trio.to_thread.run_sync(output_database.copy_tree, source, spare.state, self._checkpoint)
         self._saved.spares.append(spare)

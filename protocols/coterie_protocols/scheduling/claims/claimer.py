@@ -451,7 +451,8 @@ class Claimer:
         Lent slots count as free, because a due job recalls them. So does the slot for a borrower's set-up, whose end
         other members cannot see.
         """
-        candidates, slotless = self.candidates, (JobKind.DISPATCHER, JobKind.BORROWER)
+        candidates = self.candidates
+        slotless = (JobKind.DISPATCHER, JobKind.BORROWER)
         free = {peer: candidates.get_slots(peer) for peer in candidates.state.members}
         own = sum(held.worker is None and held.kind not in slotless for held in self.held.values())
         free[candidates.me] = max(0, candidates.get_slots(candidates.me) - own)

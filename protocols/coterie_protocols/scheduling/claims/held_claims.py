@@ -145,7 +145,8 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def hold(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, worker: int | None = None) -> None:
         """Start holding a claim. Its task starts once competing claims have had time to arrive."""
         settings, state = self._settings, self._state
-        job, kind = run.specs[key[1]].job, self._candidates.get_kind(self._candidates.me, key)
+        job = run.specs[key[1]].job
+        kind = self._candidates.get_kind(self._candidates.me, key)
         if key[1] in run.protected_tasks:  # the grant decides between competing claims
             acks = AwaitedAcks(claim.cid, set(), now)
             self._held[claim.cid] = HeldClaim(

@@ -288,7 +288,8 @@ class Pilot:
         """A lease comes before a request. Otherwise, two lanes could take turns at giving an item back forever."""
         for lane in self._lanes:
             if lane.is_asking and lane.permit is not None:
-                permit, lane.permit = lane.permit, None
+                permit = lane.permit
+                lane.permit = None
                 return permit
         return None
 

@@ -13,7 +13,8 @@ TREE_DIR: Final = "tree"
 
 def run(spare: dict[str, Any], directory: str) -> dict[str, bool]:
     """Move the files into an empty `directory`. If it has not `used_spare`, an extraction overwrites what was moved."""
-    files, dest = SpareFiles(**spare), Path(directory)
+    files = SpareFiles(**spare)
+    dest = Path(directory)
     tree = files.directory / TREE_DIR
     try:
         names = files.read_manifest()["names"]
