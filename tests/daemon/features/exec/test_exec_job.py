@@ -103,6 +103,14 @@ def test_a_command_ends_although_its_child_has_its_pipes(monkeypatch) -> None:
     assert ended.has_left_writer
 
 
+def test_a_child_that_could_still_write_files_is_reported() -> None:
+    launcher = Launcher(Invocation((), outputs=("out",)))
+    with open("stdout", "wb") as file:
+        ended = launcher.run(("sh", "-c", "(sleep 600; echo late >out/file) >/dev/null 2>&1 &"), FileCapture(file))
+    assert ended.code == 0
+    assert ended.has_left_writer
+
+
 @pytest.mark.parametrize(
     ("script", "error"),
     [

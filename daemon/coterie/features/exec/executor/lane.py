@@ -210,7 +210,7 @@ class Lane:
             return f"it exceeded {memory.describe()}" if memory.is_exceeded(leader) else ""
 
         invocation = self._launcher.invocation
-        surroundings = Surroundings(tree.top, find_excess, ends_leftovers=bool(invocation.outputs))
+        surroundings = Surroundings(tree.top, find_excess)
         capture = FileCapture(self._results.stdout, offset)
         return self._launcher.run(invocation.fill(item.text), capture, surroundings=surroundings)
 

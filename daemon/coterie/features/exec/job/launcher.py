@@ -35,7 +35,7 @@ class Exit(NamedTuple):
     is_own_code: bool = False
     """Whether the process has given the code, and not the launcher."""
     has_left_writer: bool = False
-    """Whether a child still had the command's standard output when it had ended."""
+    """Whether a child could still have written output or files when the command had ended."""
     is_machines_fault: bool = False
     """Whether the program could not be started for a reason that has nothing to do with its arguments."""
 
@@ -53,8 +53,6 @@ class Surroundings(NamedTuple):
     """Stands for the source tree."""
     find_excess: Callable[[int], str] = lambda _: ""
     """Takes the leader of the try's session, and returns why to kill it."""
-    ends_leftovers: bool = False
-    """Whether to kill the processes that outlive the command, which could write into the next try's directories."""
 
 
 _PLAIN: Final = Surroundings()
@@ -113,7 +111,8 @@ class Launcher:
                     ended = self._supervise(process, read_end, capture, surroundings.find_excess)
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
-            if surroundings.ends_leftovers and _kill_leftovers(process.pid):
+            # A process that outlives the command could write while its files are packed, or into those of the next try.
+            if self.invocation.outputs and _kill_leftovers(process.pid):
                 return ended._replace(has_left_writer=True)
             return ended
         finally:
