@@ -13,6 +13,7 @@ from coterie.features.exec.submission import Submission
 Machines = Sequence[tuple[str, str]]
 """The release and the state of each machine."""
 UPGRADED: Machines = (("0.7", "self"),)
+BLOB_BYTES_MAX = 100_000
 
 
 class FakeClient:
@@ -36,6 +37,9 @@ class FakeClient:
             ]
         }
 
+    def get(self, route: str):
+        return {"/v1/exec/limits": {"blob_bytes_max": BLOB_BYTES_MAX}}[route]
+
     def send_source(self, tar: Path):
         return {"source": "source"}
 
@@ -57,6 +61,13 @@ class Submitted:
         self._request = Submission(self._client, options, Path("..")).upload()
         self.jobs = json.loads(self._request["text"])["jobs"]
 
+    @property
+    def artifacts(self) -> dict[str, bytes]:
+        return {name: self._client.blobs[cid] for name, cid in self._request["artifacts"].items()}
+
+    def read(self, artifact: str, member: str) -> bytes:
+        with ZipFile(io.BytesIO(self.artifacts[artifact])) as archive:
+            return archive.read(member)
+
     def read_json(self, artifact: str, member: str):
-        with ZipFile(io.BytesIO(self._client.blobs[self._request["artifacts"][artifact]])) as archive:
-            return json.loads(archive.read(member))
+        return json.loads(self.read(artifact, member))

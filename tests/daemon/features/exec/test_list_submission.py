@@ -1,15 +1,18 @@
 """What `coterie exec` submits for a list, depending on its options and on the releases of the machines."""
 
 from dataclasses import asdict
+from pathlib import Path
+from random import Random
 
 import pytest
 from click.testing import CliRunner
+from zstandard import ZstdDecompressor
 
 from coterie.features.exec import command
-from coterie.features.items.plan import PLAN_MEMBER, Plan, name_list
+from coterie.features.items.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, name_list, name_pack
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import DISPATCHER_LABEL, PILOT_LABEL
-from support.exec_submission import FakeClient, Submitted
+from support.exec_submission import BLOB_BYTES_MAX, FakeClient, Submitted
 
 TOTAL = 50
 EACH = ["--each", "list", "true"]
@@ -43,6 +46,21 @@ def _project(tmp_path, monkeypatch):
 def test_options_reach_the_plan(options: str, fields: dict) -> None:
     plan = Submitted([*options.split(), *EACH]).read_json(name_list("command"), PLAN_MEMBER)
     assert plan == {**asdict(Plan(TOTAL, **fields)), "pack_starts": []}
+
+
+def test_input_files_travel_compressed_in_packs_that_fit_a_blob() -> None:
+    contents = {"a.in": b"", "b.in": Random(1).randbytes(250_000), "c.in": b"text\n" * 1_000_000, "d.in": b"short"}
+    for name, content in contents.items():
+        Path(name).write_bytes(content)
+    submitted = Submitted(["--each-file", "*.in", "cat"])
+    packs = {name: blob for name, blob in submitted.artifacts.items() if name != name_list("command")}
+    received = {}
+    for item in map(Item.decode, submitted.read(name_list("command"), ITEMS_MEMBER).splitlines()):
+        frame = b"".join(packs[name_pack(pack)][offset : offset + size] for pack, offset, size in item.file.pieces)
+        received[item.text] = ZstdDecompressor().decompressobj().decompress(frame)
+    assert received == contents
+    assert len(packs) == 3
+    assert max(map(len, packs.values())) <= BLOB_BYTES_MAX
 
 
 @pytest.mark.parametrize(

@@ -183,8 +183,7 @@ class Tree:
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.unlink(missing_ok=True)  # it could be a link to another tree's file
-            with path.open("xb") as content:
-                content.writelines(chunks)
+            _decompress(chunks, path)
             if twin := self._find_twin(item):
                 twin.unlink(missing_ok=True)
                 twin.symlink_to(path)
@@ -218,6 +217,14 @@ class Tree:
             warnings = self._changes.list_warnings()
             self._next_scan_at = started_at + SCAN_PAUSE_FACTOR * (time.monotonic() - started_at)
             return warnings
+
+
+def _decompress(chunks: Iterable[bytes], path: Path) -> None:
+    from zstandard import ZstdDecompressor  # slow to import
+
+    with ZstdDecompressor().stream_writer(path.open("xb")) as content:
+        for chunk in chunks:
+            content.write(chunk)
 
 
 def _replace_with_copy(path: Path, original: Path) -> None:

@@ -1,6 +1,7 @@
 """Sends the files of `--each-file` in packs. A large file is cut into pieces, and a pilot fetches what it needs.
 
-A pack is a zip file with one uncompressed member, so that `coterie download` can read it like any other artifact.
+Each file is one Zstandard frame, because compressing a byte takes less CPU time than sending it. A pack is a zip file
+with one uncompressed member, so that a piece is a range of its blob.
 """
 
 import os
@@ -10,6 +11,8 @@ from contextlib import ExitStack
 from math import ceil
 from typing import IO, TYPE_CHECKING, Final
 from zipfile import ZipFile
+
+from zstandard import ZstdCompressor
 
 from coterie.features.exec.tree import LocalTree
 from coterie.features.exec.uploads import Uploads
@@ -28,14 +31,16 @@ PACK_BYTES_MIN: Final = 1024**2
 PACK_BYTES_MAX: Final = 64 * 1024**2
 """Both sizes grow if there would be too many packs otherwise."""
 _ZIP_OVERHEAD_BYTES: Final = 1024
+_FRAME_OVERHEAD_BYTES: Final = 32
+"""A large file that cannot be compressed grows by more, but by less than the spare artifacts allow."""
 
 
 def measure_inputs(tree: LocalTree, names: Sequence[str]) -> int:
-    """Return the total size. Raise UserError or OSError if a file could not be sent."""
+    """Return the total size if nothing can be compressed. Raise UserError or OSError if a file could not be sent."""
     total = 0
     for name in names:
         path = f"{tree.root}/{name}"
-        total += os.stat(path).st_size
+        total += os.stat(path).st_size + _FRAME_OVERHEAD_BYTES
         if not os.access(path, os.R_OK):
             raise UserError(f"cannot read {tree.to_item(name)}", "change its mode, or the pattern of --each-file")
     return total
@@ -55,6 +60,7 @@ class InputPacker:
         self._uploads = uploads
         self._bytes_min = min(capacity, max(PACK_BYTES_MIN, ceil(total / PACKS_MAX)))
         self._bytes_max = min(capacity, max(PACK_BYTES_MAX, 2 * self._bytes_min))
+        self._compressor = ZstdCompressor(level=1)
         self._open = ExitStack()
         self._member: IO[bytes] | None = None
         self._count = 0
@@ -78,20 +84,29 @@ class InputPacker:
             self._end_pack()
 
     def _add(self, position: int, file: IO[bytes], entry: FileEntry) -> Iterator[Piece]:
-        remaining = entry.size
-        while remaining:
-            if self._size == self._bytes_max:
-                self._end_pack()
-            member = self._member or self._begin_pack(position)
-            piece = Piece(self._count, self._start + self._size, min(remaining, self._bytes_max - self._size))
-            for offset in range(0, piece.size, CHUNK_BYTES):
-                self._size += member.write(file.read(min(CHUNK_BYTES, piece.size - offset)))
-            if self._start + self._size != piece.offset + piece.size:
-                raise _build_change_error(entry)
-            remaining -= piece.size
-            yield piece
-        if file.read(1):
-            raise _build_change_error(entry)
+        offset = self._size
+        for chunk in self._compressor.read_to_iter(file, read_size=CHUNK_BYTES, write_size=CHUNK_BYTES):
+            remaining = memoryview(chunk)
+            while remaining:
+                if self._size == self._bytes_max:
+                    yield self._describe_piece(offset)
+                    self._end_pack()
+                    offset = 0
+                member = self._member or self._begin_pack(position)
+                written = member.write(remaining[: self._bytes_max - self._size])
+                self._size += written
+                remaining = remaining[written:]
+            if file.tell() > entry.size:  # the end of a growing file may never come
+                break
+        if file.tell() != entry.size:
+            raise UserError(
+                f"{entry.name} changed while it was read", "wait for the program that writes it, and try again"
+            )
+        yield self._describe_piece(offset)
+
+    def _describe_piece(self, offset: int) -> Piece:
+        """Return the part of the open pack that begins at `offset` in its content."""
+        return Piece(self._count, self._start + offset, self._size - offset)
 
     def _begin_pack(self, position: int) -> IO[bytes]:
         file = self._open.enter_context(self._uploads.archive.open("wb"))
@@ -109,7 +124,3 @@ class InputPacker:
         self._member = None
         self._size = 0
         self._count += 1
-
-
-def _build_change_error(entry: FileEntry) -> UserError:
-    return UserError(f"{entry.name} changed while it was read", "wait for the program that writes it, and try again")

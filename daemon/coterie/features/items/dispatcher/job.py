@@ -88,7 +88,7 @@ class _Attempt:
             with self.jobs.service.serve(self.task.claim, dispatcher):
                 await dispatcher.run()
                 await self._store_manifest(committer)
-        except BaseException:
+        except BaseException:  # also a cancellation: the pilots may stop too, and then have no copy of the last results
             with trio.move_on_after(LAST_COMMIT_S_MAX) as limit:
                 limit.shield = True
                 await self._keep_results(committer)
