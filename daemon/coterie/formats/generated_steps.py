@@ -10,6 +10,8 @@ MARKER_LINES: Final = frozenset({FIRST_LINE, LAST_LINE, "::stop-commands::***", 
 """They surround what a command has written to the log, and never explain a failure."""
 EXECUTOR_INPUT: Final = "executor"
 """The input of the step in which a pilot runs its items."""
+JOBS_INPUT: Final = "jobs"
+"""Another input of that step: the most items that can run at once in the whole list."""
 
 
 def is_generated_script(script: str) -> bool:

@@ -98,7 +98,7 @@ class Session:
     def read(self, target: str | None, *, follow: bool) -> int:
         """Deliver a run. This changes nothing in the coterie, so Ctrl-C does not cancel the run either."""
         found = self._find(target)
-        run = self.client.run(found["run"])
+        run = wait_until_stopped(self.client, self.client.run(found["run"]))
         self._check_list_options(run)
         if _has_queue(run):
             delivery = replace(self.delivery, destination=self._find_destination(found))

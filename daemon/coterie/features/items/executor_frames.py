@@ -9,7 +9,8 @@ from typing import Final
 
 SOCKET_VARIABLE: Final = "COTERIE_PILOT_SOCKET"
 SETTINGS_VARIABLE: Final = "COTERIE_PILOT"
-"""A JSON object with the `exchange` directory, the `part_bytes` of archives, and the `memory` limit of a try."""
+"""A JSON object with the `exchange` directory, the `part_bytes` of archives, the `memory` limit of a try, and whether
+the pilot `is_serial`."""
 INLINE_BYTES_MAX: Final = 1024**2
 INLINE_FILES_MAX: Final = 100
 """A larger output travels as an archive."""
@@ -29,6 +30,8 @@ class FromExecutor(StrEnum):
     """For control: the set-up has succeeded."""
     UNABLE = "unable"
     """The set-up has failed, or the command cannot be started. It has a `reason`."""
+    STRAYED = "strayed"
+    """A try has used files of another. Its lease ends without a verdict for it, and the list needs a serial pilot."""
     PART = "part"
     """The next part of an archive is the file `name` in the exchange directory."""
     ARCHIVED = "archived"

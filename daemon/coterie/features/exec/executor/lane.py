@@ -30,11 +30,10 @@ _LEFTOVER: Final = (
     "an item left a process in the background, whose later output is not delivered; "
     "if you need that, end the script with `wait`"
 )
-_TAKING_TURNS: Final = (
-    "an item reached --output through a directory or a path from --setup, so its machine repeats the items that were "
-    "running, and then runs one at a time; to avoid that, write to a path that begins with $GITHUB_WORKSPACE"
+_STRAYED: Final = (
+    "an item reached --output through a directory or a path from --setup, so its machine sets up again, repeats the "
+    "items that were running, and runs one at a time; to avoid that, use a path that begins with $GITHUB_WORKSPACE"
 )
-_DOUBTFUL_GROUP: Final = "its files may be mixed up with those of an item that reached --output by a path from --setup"
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,7 +143,7 @@ class Lane:
         tree.empty_outputs()
 
     def _run_try(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item) -> bool:
-        """Return False if this machine cannot start the command."""
+        """Return False if this executor cannot continue."""
         position = attempt["position"]
         if not lease.is_grouped:
             self._reset(tree)
@@ -152,9 +151,13 @@ class Lane:
         offset = stdout.seek(0, os.SEEK_END)
         started_ms = time.time_ns() // 1_000_000
         started_at = time.monotonic()
-        ended = self._start_in_turn(tree, lease, attempt, item, offset)
+        ended = self._start(tree, lease, attempt, item, offset)
         if self._launcher.is_stopping:  # an interrupted command can exit with 0
             raise PilotGone
+        if self._shared.trees.has_try_strayed():  # nothing tells which of those that were running
+            self._warn("checkout", _STRAYED)
+            self._connection.send(FromExecutor.STRAYED)
+            return False
         if ended.is_machines_fault:
             self._connection.send(FromExecutor.UNABLE, reason=ended.cause)
             return False
@@ -170,26 +173,10 @@ class Lane:
         lease.is_over |= is_spent
         return True
 
-    def _start_in_turn(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, offset: int) -> Exit:
-        """A try that may have left files in the checkout is repeated, once, because it then runs there alone."""
-        turns = self._shared.trees.turns
-        with turns.take() as is_alone:
-            if self._launcher.is_stopping:
-                raise PilotGone
-            if is_alone:
-                with tree.move_to_checkout(item.text) as checkout:
-                    return self._start(checkout, lease, attempt, item, offset)
-            ended = self._start(tree, lease, attempt, item, offset)
-            if not turns.is_try_doubtful():
-                return ended
-        self._warn("checkout", _TAKING_TURNS)
-        if lease.is_grouped and any(not entry.is_directory for entry in tree.scan_outputs().entries):
-            return Exit(1, _DOUBTFUL_GROUP)  # a repetition could append to those files twice
-        tree.empty_outputs()
-        return self._start_in_turn(tree, lease, attempt, item, offset)
-
     def _start(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, offset: int) -> Exit:
         position = attempt["position"]
+        if self._launcher.is_stopping:
+            raise PilotGone
         if attempt["is_skipped"]:
             return Exit(KILLED, "it has ended all processes of its job, as the memory limit does")
         if position in lease.problems:

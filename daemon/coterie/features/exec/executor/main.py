@@ -21,7 +21,8 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     address = Path(os.environ.pop(SOCKET_VARIABLE))
     settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
     control = Connection(address)
-    trees = Trees(invocation, Path.cwd(), Path(os.environ["HOME"]), temporary / ".coterie-lanes")
+    home = Path(os.environ["HOME"])
+    trees = Trees(invocation, Path.cwd(), home, temporary / ".coterie-lanes", is_serial=settings["is_serial"])
     launcher = Launcher(invocation)
     launcher.prepare()
     for number in (signal.SIGINT, signal.SIGTERM):

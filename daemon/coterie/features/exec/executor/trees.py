@@ -2,7 +2,7 @@
 
 A tree has real directories with hard links to the checkout's files, and symbolic links to the directories that the
 set-up has made, which can be large. An edit in place is therefore shared, as it is locally. Paths through those
-directories lead back to the checkout, so that has a link to each input, and `CheckoutTurns` watches its outputs.
+directories lead back to the checkout, so that has a link to each input, and a `Tripwire` for each output.
 """
 
 import os
@@ -10,13 +10,13 @@ import shutil
 import stat
 import threading
 import time
-from collections.abc import Generator, Iterable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from typing import Final
 
-from coterie.features.exec.executor.checkout_turns import CheckoutTurns
+from coterie.features.exec.executor.tripwire import Tripwire
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.left_behind import ChangeFinder
 from coterie.features.items.plan import InputFile
@@ -25,29 +25,28 @@ from coterie_protocols.errors import format_truncated_list
 
 SCAN_PAUSE_FACTOR: Final = 100
 """After a search for changed files, the next one waits this many times as long as it took."""
+_SQLITE_HEADER: Final = b"SQLite format 3\0"
 
 
 class Trees:
-    """The methods raise OSError."""
+    """If `is_serial`, there is only one lane, and it uses the checkout. The methods raise OSError."""
 
-    def __init__(self, invocation: Invocation, source: Path, home: Path, lanes_dir: Path) -> None:
+    def __init__(self, invocation: Invocation, source: Path, home: Path, lanes_dir: Path, *, is_serial: bool) -> None:
         self.invocation = invocation
         self._source = source
         self._home = home
         self._lanes_dir = lanes_dir
-        self._is_shared = not invocation.outputs and not invocation.has_input_files
+        self._is_shared = is_serial or not (invocation.outputs or invocation.has_input_files)
         self._outputs = {os.path.normpath(f"{invocation.directory}/{name}") for name in invocation.outputs}
         self._directories: list[str] = []
         """Those of the checkout, parents first."""
         self._entries: list[tuple[str, bool]] = []
-        """Their other entries after the set-up, each with whether it is a directory."""
+        """Their other entries after the set-up, each with whether it needs a symbolic link."""
         self._checkout: Tree | None = None
         self._free: list[Tree] = []
         self._lock = threading.Lock()
         self._numbers = count()
-        self._pristine: set[str] = set()
-        """The names in the checkout's output directories while nothing has written there."""
-        self.turns = CheckoutTurns(self._has_stray_files)
+        self._tripwires: list[Tripwire] = []
         self.output_directories: list[str] = list(invocation.outputs)
         """What each try finds: the output directories, with the subdirectories that the set-up has made."""
         self.set_up_warning = ""
@@ -74,7 +73,11 @@ class Trees:
         real = set(self._directories)
         self._directories = [name for name in self._directories if not (self._source / name).is_symlink()]
         entries = (entry for directory in self._directories for entry in self._list_entries(directory))
-        self._entries = [(name, is_directory) for name, is_directory in entries if not (is_directory and name in real)]
+        self._entries = [
+            (name, is_directory or _is_database(f"{self._source}/{name}"))
+            for name, is_directory in entries
+            if not (is_directory and name in real)
+        ]
         made = scan_outputs(self._source / self.invocation.directory, self.invocation.outputs).entries
         self.output_directories += (entry.name for entry in made if entry.is_directory)
         if files := [escape_name(entry.name) for entry in made if not entry.is_directory]:
@@ -83,17 +86,17 @@ class Trees:
                 f"{format_truncated_list(files)}"
             )
         self._checkout = Tree(self, self._source, self._home)
-        self._checkout.empty_outputs()
-        self._pristine = {entry.name for entry in self._checkout.scan_outputs().entries}
+        for number, name in enumerate(() if self._is_shared else self._outputs):
+            _remove(self._source / name)
+            self._tripwires.append(Tripwire(self._source / name, self._lanes_dir / f"stray-{number}"))
 
     @property
     def checkout(self) -> "Tree":
         assert self._checkout is not None, "lanes start after the set-up"
         return self._checkout
 
-    def _has_stray_files(self) -> bool:
-        scan = self.checkout.scan_outputs()
-        return bool(scan.problems) or any(entry.name not in self._pristine for entry in scan.entries)
+    def has_try_strayed(self) -> bool:
+        return any(tripwire.is_tripped() for tripwire in self._tripwires)
 
     def take(self) -> "Tree":
         """Prefer the tree that was used last, so that items that run one after the other see each other's files."""
@@ -113,14 +116,23 @@ class Trees:
     def _create(self, top: Path) -> "Tree":
         for name in self._directories:
             (top / name).mkdir(parents=True, exist_ok=True)
-        for name, is_directory in self._entries:
+        for name, is_symbolic in self._entries:
             with suppress(FileNotFoundError):  # an item has removed it
-                _link(f"{self._source}/{name}", f"{top}/{name}", is_directory=is_directory)
+                _link(f"{self._source}/{name}", f"{top}/{name}", is_symbolic=is_symbolic)
         return Tree(self, top, self._home)
 
 
-def _link(original: str, path: str, *, is_directory: bool) -> None:
-    if is_directory:
+def _is_database(path: str) -> bool:
+    """SQLite keeps its journal beside the file's real path. With one for each hard link, it would lose commits."""
+    try:
+        with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb", buffering=0) as file:
+            return file.read(len(_SQLITE_HEADER)) == _SQLITE_HEADER
+    except OSError:  # a link, a socket or an unreadable file
+        return False
+
+
+def _link(original: str, path: str, *, is_symbolic: bool) -> None:
+    if is_symbolic:
         os.symlink(original, path)
         return
     try:
@@ -152,22 +164,6 @@ class Tree:
     def scan_outputs(self) -> Scan:
         return scan_outputs(self.directory, self._trees.invocation.outputs)
 
-    @contextmanager
-    def move_to_checkout(self, item: str) -> Generator["Tree"]:
-        """Give the checkout a copy of an item's input, and this tree's output directories for the duration."""
-        checkout = self._trees.checkout
-        if item in self._inputs and (twin := self._find_twin(item)):
-            _replace_with_copy(twin, self.directory / item)
-        self._move_outputs(checkout)
-        yield checkout
-        checkout._move_outputs(self)
-
-    def _move_outputs(self, other: "Tree") -> None:
-        for output, target in zip(self._outputs, other._outputs, strict=True):
-            _remove(target)
-            if os.path.lexists(output):
-                shutil.move(output, target)
-
     def _find_twin(self, item: str) -> Path | None:
         """Return the path of an input in the checkout, unless it is in a directory that both share."""
         twin = self._trees.checkout.directory / item
@@ -179,7 +175,7 @@ class Tree:
         path = self.directory / item
         self._trees.touched_inputs.add(item)
         if file.pieces is None:
-            _replace_with_copy(path, path)
+            _replace_with_copy(path)
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.unlink(missing_ok=True)  # it could be a link to another tree's file
@@ -227,9 +223,9 @@ def _decompress(chunks: Iterable[bytes], path: Path) -> None:
             content.write(chunk)
 
 
-def _replace_with_copy(path: Path, original: Path) -> None:
+def _replace_with_copy(path: Path) -> None:
     draft = path.with_name(f".coterie-{os.urandom(8).hex()}")
-    shutil.copy2(original, draft)
+    shutil.copy2(path, draft)
     draft.replace(path)
 
 

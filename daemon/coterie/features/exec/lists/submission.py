@@ -21,7 +21,7 @@ from coterie.features.items.plan import (
     write_items,
     write_plan,
 )
-from coterie.formats.generated_steps import EXECUTOR_INPUT
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_ACTION, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
@@ -80,7 +80,8 @@ def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet) -> str:
     dispatcher["runs-on"].append(DISPATCHER_LABEL)
     step = builder.build_command("executor")
     del step["run"]
-    pilots = builder.build_job([CHECKOUT, {**step, "uses": f"{PILOT_ACTION}@v1", "with": {EXECUTOR_INPUT: JOB_MODULE}}])
+    inputs = {JOBS_INPUT: str(min(plan.jobs or plan.total, plan.total)), EXECUTOR_INPUT: JOB_MODULE}
+    pilots = builder.build_job([CHECKOUT, {**step, "uses": f"{PILOT_ACTION}@v1", "with": inputs}])
     pilots["runs-on"].append(PILOT_LABEL)
     pilots["continue-on-error"] = True
     count, window = _count_pilots(plan, fleet)

@@ -16,7 +16,7 @@ from coterie.features.items.executor_frames import SETTINGS_VARIABLE, SOCKET_VAR
 from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
-from coterie.formats.generated_steps import EXECUTOR_INPUT
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT
 from coterie_protocols.names import PILOT_ACTION
 from coterie_protocols.scheduling.lists.jobs import find_dispatcher
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
@@ -30,7 +30,12 @@ async def run_pilot_step(
     call.trace.block("it is the pilot of a list")
     module = get_required_input(call, EXECUTOR_INPUT)
     async with listen_to_job(call, SOCKET_VARIABLE, {}) as listener, trio.open_nursery() as nursery:
-        settings = {"exchange": call.exchange.get_path(""), "part_bytes": part_bytes, "memory": memory}
+        settings = {
+            "exchange": call.exchange.get_path(""),
+            "part_bytes": part_bytes,
+            "memory": memory,
+            "is_serial": assignment.is_serial,
+        }
         variables = {**call.variables, **call.env, SETTINGS_VARIABLE: json.dumps(settings)}
         command = JobCommand((sys.executable, "-P", "-m", module, "executor"), variables, call.source_dir)
         store = partial(services.run_blobs.store, run=assignment.run.id, account=assignment.account)
@@ -52,7 +57,9 @@ def _find_assignment(services: PilotServices, call: ActionCall, job: RunningJob)
     if run is None or dispatcher is None or not get_planned_authority(call.submission).is_trusted:
         raise ActionFailed(f"{PILOT_ACTION} is only for the jobs that `coterie exec` generates")
     owner = node.runs.get_owners(run)[-1]
-    return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher.id, None if owner == node.me else owner)
+    account = None if owner == node.me else owner
+    is_serial = call.inputs.get(JOBS_INPUT) == "1" or bool(services.serial_runs.get(run.id))
+    return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher.id, account, is_serial)
 
 
 async def _run_process(call: ActionCall, command: JobCommand, executor: SandboxedExecutor) -> None:

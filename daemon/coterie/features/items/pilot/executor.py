@@ -13,6 +13,10 @@ class ExecutorKilled(Exception):
     """All processes of the job have ended, as at one of its limits. The message is for the user."""
 
 
+class NeedsSerialPilot(Exception):
+    """Tries cannot run at once on this machine. Those that did may have left marks, so the set-up must be repeated."""
+
+
 class Executor(Protocol):
     async def set_up(self) -> None:
         """Raise CannotStartItems."""
@@ -24,6 +28,6 @@ class Executor(Protocol):
         If a try takes long, report the earlier ones and give the later ones back. A record that has an archive must be
         the last, because its report has to wait for a copy.
 
-        Raise CannotStartItems, ExecutorKilled, or UserError if the items should go elsewhere.
+        Raise CannotStartItems, ExecutorKilled, NeedsSerialPilot, or UserError if the items should go elsewhere.
         """
         ...

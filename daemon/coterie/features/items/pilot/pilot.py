@@ -26,16 +26,17 @@ from coterie.features.items.messages import (
     Parked,
     Welcome,
 )
-from coterie.features.items.pilot.executor import CannotStartItems, Executor, ExecutorKilled
+from coterie.features.items.pilot.executor import CannotStartItems, Executor, ExecutorKilled, NeedsSerialPilot
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.pilot.slots import LentSlots, Permit, SlotPool, Tenant
 from coterie.features.items.plan import Item
 from coterie.features.items.records import Record, Row
 from coterie.features.items.service import ItemsService
 from coterie.system.changes import ChangeNotifier
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Saved
 from coterie_protocols.errors import BadMessage, TryLater, UserError
-from coterie_protocols.names import Cid, PeerId
+from coterie_protocols.names import Cid, PeerId, RunId
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
 
@@ -47,6 +48,7 @@ LAST_COMMIT_S_MAX: Final = 30.0
 COPYING_MAX: Final = 4
 """While this many archives are being copied to other machines, a lane that has another one waits."""
 KILLED_EXIT_CODE: Final = 137
+SERIAL_RUNS_MAX: Final = 256
 
 log = structlog.get_logger(__name__)
 
@@ -56,6 +58,8 @@ class PilotServices:
     service: ItemsService
     run_blobs: RunBlobs
     lent_slots: LentSlots
+    serial_runs: BoundedCache[RunId, bool] = field(default_factory=lambda: BoundedCache(SERIAL_RUNS_MAX))
+    """The runs whose next pilot here must be serial. If one is forgotten, that pilot finds out again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +70,8 @@ class Assignment:
     dispatcher: str
     """The dispatcher's task."""
     account: PeerId | None
+    is_serial: bool = False
+    """Whether the pilot has only one lane."""
 
 
 @dataclass(slots=True)
@@ -225,11 +231,12 @@ class Pilot:
             self._leave(TryLater("its machine is draining or stopping"))
         elif self._must_yield() and not any(lane.has_group for lane in self._lanes):
             self._leave(TryLater("it has made room for another job"))
-        self._send_offer(pool.count_slots())
+        lanes_max = 1 if self._assignment.is_serial else LANES_MAX
+        self._send_offer(min(lanes_max, pool.count_slots()))
         if self._welcome is None:
             return
         tenant.share = Fraction(1, self._welcome.lanes_per_slot)
-        while len(self._lanes) < min(LANES_MAX, pool.count_slots() * self._welcome.lanes_per_slot):
+        while len(self._lanes) < min(lanes_max, pool.count_slots() * self._welcome.lanes_per_slot):
             self._lanes.append(_Lane(len(self._lanes)))
             nursery.start_soon(self._run_lane, self._lanes[-1], pool, tenant, nursery)
         pool.grant_waiting()
@@ -239,7 +246,7 @@ class Pilot:
         return self._has_had_turn and self._node.local.must_yield(self._assignment.claim)
 
     def _send_offer(self, slots: int) -> None:
-        offer = Offer(min(slots, LANES_MAX), is_ready=True)
+        offer = Offer(slots, is_ready=True)
         if offer != self._offer:
             self._offer = offer
             self._reports.outbox.put(offer)
@@ -304,6 +311,9 @@ class Pilot:
             await self._executor.run_lease(progress, self._reports, stops_at_failure=self._welcome.stops_at_failure)
         except (CannotStartItems, UserError) as error:
             self._leave(error)
+        except NeedsSerialPilot:
+            self._services.serial_runs.put(self._assignment.run.id, True)
+            self._leave(TryLater("its items have to run one at a time"))
         except ExecutorKilled as error:
             self._blame(progress, self._mask(str(error)))
         finally:

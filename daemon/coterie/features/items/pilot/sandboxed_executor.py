@@ -13,7 +13,7 @@ from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecutor, ToExecutor
 from coterie.features.items.ledger.leases import Verdict
 from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
-from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled
+from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, NeedsSerialPilot
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.plan import Item, Piece, name_pack
 from coterie.features.items.records import (
@@ -180,6 +180,8 @@ class SandboxedExecutor:
                     self._pass_notice(reports, self.mask(str(frame["topic"]), 64), str(frame["text"]))
                 case FromExecutor.UNABLE:
                     raise CannotStartItems(self.mask(str(frame["reason"])))
+                case FromExecutor.STRAYED:
+                    raise NeedsSerialPilot
                 case FromExecutor.DONE:
                     return
                 case _:
