@@ -317,8 +317,8 @@ blob_bytes_max: 2147483648
 keep: {}
 # Whether trusted jobs on this machine may download the artifacts of other repositories' runs.
 artifacts_across_repositories: false
-# Maximum total size in bytes of the caches on this machine (10 GiB). The least recently used caches are evicted
-# first.
+# Maximum total size in bytes of the caches on this machine, including the ~/.cache of commands (10 GiB). The least
+# recently used caches are evicted first.
 cache_bytes_max: 10737418240
 # Maximum size in bytes of the stored output of one attempt of a task (1 GiB). Must not exceed blob_bytes_max.
 log_bytes_max: 1073741824

@@ -124,7 +124,7 @@ def build_components(
         replica.log.get_author_bytes,
     )
     volumes = VolumeAccess(jobs.settings.volumes, peer, store, settings.name)
-    jobs.configure(replace(jobs.settings, find_unlisted=volumes.find_unlisted))
+    jobs.configure(replace(jobs.settings, find_unlisted=volumes.find_unlisted, list_machines=volumes.list_machines))
     return DaemonComponents(
         store,
         blobs,

@@ -47,7 +47,14 @@ def _apply_job_settings(
     settings = apply_join_defaults(settings, machine.membership)
     job_settings = build_daemon_runner_settings(settings, machine.membership, audit_log)
     running = components.jobs.settings  # sandboxes hide the volumes as they were at the start
-    components.jobs.configure(replace(job_settings, volumes=running.volumes, find_unlisted=running.find_unlisted))
+    components.jobs.configure(
+        replace(
+            job_settings,
+            volumes=running.volumes,
+            find_unlisted=running.find_unlisted,
+            list_machines=running.list_machines,
+        )
+    )
     components.logs.log_bytes_max = settings.log_bytes_max
     components.submitters.set_policy(machine.build_policy(settings))
     components.quotas.set_limit(settings.policy.limits.disk)

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from coterie.actions.runner.home_caches import HOME_CACHES_DIR, HomeCaches
 from coterie.actions.runner.images.image_space import ImageSpace
 from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR, JobImageStore
 from coterie.actions.runner.output.logs import FileLogs
@@ -140,6 +141,7 @@ def _call_service(settings: Settings, call: Callable[[DiskService], Awaitable[T]
             free_bytes=lambda: shutil.disk_usage(data_dir).free,
             clock_bytes=lambda: replica.log.size_bytes,
             is_configured="keep" in settings.model_fields_set,
+            home_caches=HomeCaches(data_dir / HOME_CACHES_DIR),
             images=ImageSpace(data_dir / "images"),
             job_images=JobImageStore(data_dir / JOB_IMAGES_DIR),
         )

@@ -306,6 +306,7 @@ def _build_inventory(settings: Settings, components: DaemonComponents) -> Invent
         clock_bytes=lambda: components.peer.replica.log.size_bytes,
         is_configured="keep" in settings.model_fields_set,
         spares=components.jobs.spares,
+        home_caches=components.jobs.home_caches,
         images=ImageSpace(components.jobs.image_dir),
         job_images=components.jobs.job_images,
     )

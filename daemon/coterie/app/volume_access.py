@@ -69,6 +69,10 @@ class VolumeAccess:
         unlisted = self._list_machines_behind(run) - set(map(self._machines.get_peer, users))
         return f"the machine {self._node.members.get_name(PeerId(min(unlisted)))}" if unlisted else ""
 
+    def list_machines(self, run_id: RunId) -> set[str]:
+        run = self._node.runs.get(run_id)
+        return set() if run is None else self._list_machines_behind(run)
+
     def _list_machines_behind(self, run: Run) -> set[str]:
         """Return those that chose its files or asked for it. A poller that starts a schedule does neither."""
         runs = self._node.runs

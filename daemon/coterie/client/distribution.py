@@ -16,6 +16,7 @@ from coterie.engine.functions.values import encode_value
 from coterie.engine.handle import Handle
 from coterie.engine.nested_handles import find_handles
 from coterie.formats.documents import MemberDocument
+from coterie.formats.generated_steps import name_project
 from coterie.formats.nested_steps import iter_all_steps
 
 OLDER_NOTE: Final = (
@@ -53,7 +54,7 @@ def choose_distribution(
         returned_steps=sorted({handle.step for handle in find_handles([prepared.returned])}),
         returns=_encode_returned(prepared.returned),
     )
-    return Distribution(count_slots, options)
+    return Distribution(count_slots, options, name_project(prepared.tree))
 
 
 def _needs_current_release(prepared: PreparedWorkflow) -> bool:

@@ -1,5 +1,8 @@
 """Recognizes the steps that Coterie generates for commands and Python workflows."""
 
+import hashlib
+import os
+from pathlib import Path
 from typing import Final
 
 RUN_MODULE: Final = 'exec "$COTERIE_PYTHON" -P -m'
@@ -10,9 +13,18 @@ MARKER_LINES: Final = frozenset({FIRST_LINE, LAST_LINE, "::stop-commands::***", 
 """They surround what a command has written to the log, and never explain a failure."""
 EXECUTOR_INPUT: Final = "executor"
 """The input of the step in which a pilot runs its items."""
+PROJECT_VARIABLE: Final = "COTERIE_PROJECT"
+"""A generated job with this variable gets its project's `~/.cache`. Earlier releases ignore it, unlike a label."""
+NO_DEPENDENCIES: Final = "--no-deps"
+"""A line among requirements that are complete. pip takes it only as an argument."""
 JOBS_INPUT: Final = "jobs"
-"""Another input of that step: the most items that can run at once in the whole list."""
+"""An input of a pilot's step: the most items that can run at once in the whole list."""
 
 
 def is_generated_script(script: str) -> bool:
     return script.startswith(RUN_MODULE)
+
+
+def name_project(tree: Path) -> str:
+    """Return the value of PROJECT_VARIABLE, which does not show the path to other machines."""
+    return hashlib.sha256(os.fsencode(tree.resolve())).hexdigest()[:16]

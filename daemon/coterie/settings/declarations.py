@@ -386,8 +386,8 @@ class CoreSettings(SettingsModel, defer_build=True):
     artifacts_across_repositories: bool = False
     """Whether trusted jobs on this machine may download the artifacts of other repositories' runs."""
     cache_bytes_max: Annotated[Size, Live.CLEANUP] = Field(default=10 * 1024**3, ge=0, le=1024**5)
-    """Maximum total size in bytes of the caches on this machine (10 GiB). The least recently used caches are evicted
-    first."""
+    """Maximum total size in bytes of the caches on this machine, including the ~/.cache of commands (10 GiB). The least
+    recently used caches are evicted first."""
     log_bytes_max: Annotated[Size, Live.NEXT_JOB] = Field(default=1024**3, ge=64 * 1024, le=64 * 1024**3)
     """Maximum size in bytes of the stored output of one attempt of a task (1 GiB). Must not exceed blob_bytes_max."""
 

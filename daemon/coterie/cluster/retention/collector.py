@@ -9,6 +9,7 @@ from typing import Final, Protocol
 import structlog
 import trio
 
+from coterie.actions.runner.home_caches import HomeCache
 from coterie.cluster.retention.eviction import (
     DAY_S,
     GRACE_PERIOD_MS,
@@ -174,16 +175,23 @@ class BlobCollector:
             if (images := self.inventory.images) is not None:
                 await images.trim(self.inventory.compute_image_bytes_max())
             cache_blobs = [blob for blob in listing.stored if blob.cid in caches and blob.cid not in listing.attached]
-            evicted = set(
-                await self._evict(
-                    Eviction(select_least_recently_used(cache_blobs, self.cache_bytes_max, now_ms), SIZE_LIMIT_REASON)
-                )
-            )
+            evicted = set(await self._evict_caches(cache_blobs, now_ms))
             candidates = [blob for blob in self._exclude_legacy(listing) if blob not in evicted]
             for eviction in plan_evictions(
                 candidates, RetentionLimits(None, self.inventory.compute_blob_limits(candidates).bytes_max), now_ms
             ):
                 await self._evict(eviction)
+
+    async def _evict_caches(self, blobs: Sequence[StoredBlob], now_ms: int) -> Sequence[StoredBlob]:
+        """The caches of workflows and the `~/.cache` directories share one limit. Return the evicted blobs."""
+        homes = self.inventory.home_caches
+        caches: list[StoredBlob | HomeCache] = [*blobs, *(await homes.scan() if homes else ())]
+        excess = select_least_recently_used(caches, self.cache_bytes_max, now_ms)
+        if homes is not None:
+            await homes.remove(cache for cache in excess if isinstance(cache, HomeCache))
+        return await self._evict(
+            Eviction([cache for cache in excess if isinstance(cache, StoredBlob)], SIZE_LIMIT_REASON)
+        )
 
     def _exclude_legacy(self, listing: BlobListing) -> list[StoredBlob]:
         """Return the evictable blobs, except legacy blobs that are still exempt from retention."""

@@ -10,12 +10,13 @@ from typing import Final
 
 import trio
 
+from coterie.actions.runner.home_caches import HOME_CACHES_DIR, HomeCache
 from coterie.actions.runner.spares import SPARES_DIR
 from coterie.actions.sandbox.processes.limits import measure_tree
 from coterie.cluster.repair.views import SingleCopiesView
 from coterie.cluster.retention.blob_references import BlobReference, find_blob_references, list_attached_references
 from coterie.cluster.retention.collector import BlobCollector
-from coterie.cluster.retention.eviction import RetentionLimits
+from coterie.cluster.retention.eviction import RetentionLimits, select_least_recently_used
 from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.cluster.retention.gc_roots import list_pinned_runs
 from coterie.cluster.retention.inventory import Inventory
@@ -30,6 +31,7 @@ WORKFLOWS_SHOWN: Final = 10
 USER_BLOBS: Final = "uploaded blobs"
 UNREFERENCED: Final = "others"
 CACHES: Final = "caches"
+HOME_CACHES: Final = "~/.cache of commands"
 IMAGES: Final = "container images"
 IMAGE_LAYERS: Final = "layers of labels' images"
 _IMAGE_LIMIT: Final = "until no label or unfinished run has them"
@@ -40,6 +42,7 @@ _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
     "engine.db": ("executions", "engine_keep_days, engine_keep_bytes"),
     "executions": ("executions", "engine_keep_days, engine_keep_bytes"),
     "work": ("running jobs", "job_disk"),
+    HOME_CACHES_DIR: (HOME_CACHES, "cache_bytes_max, together with the other caches"),
     "actions": ("downloaded actions", "the latest versions of each"),
     "images": (IMAGES, "`disk` in the `keep` setting; images for 14 days, and layers for 7"),
     "job-images": ("images of labels", _IMAGE_LIMIT),
@@ -117,16 +120,18 @@ class DiskService:
         """Free disk space now. May raise UserError."""
         spares = await self._free_spares(target_bytes, dry_run)
         images = await self._free_images(target_bytes - spares.bytes, dry_run)
-        evictions = await self.collector.free_space(max(0, target_bytes - spares.bytes - images.bytes), dry_run=dry_run)
+        target_bytes -= spares.bytes + images.bytes
+        homes = await self._free_home_caches(target_bytes, dry_run)
+        evictions = await self.collector.free_space(max(0, target_bytes - homes.bytes), dry_run=dry_run)
         views = [
             GoneView(len(eviction.blobs), sum(blob.bytes for blob in eviction.blobs), eviction.reason)
             for eviction in evictions
         ]
-        views = [spares, images, *views]
+        views = [homes, *views]
         for store in self.stores:
             sizes = await store.free(target_bytes - sum(view.bytes for view in views), dry_run=dry_run)
             views.append(GoneView(len(sizes), sum(sizes), "saved by jobs of finished runs"))
-        return FreedView(tuple(view for view in views if view.files))
+        return FreedView(tuple(view for view in (spares, images, *views) if view.files))
 
     async def _free_spares(self, target_bytes: int, dry_run: bool) -> GoneView:
         sizes: Collection[int] = ()
@@ -137,6 +142,16 @@ class DiskService:
             if not dry_run:
                 await spares.trim(bytes_max)
         return GoneView(len(sizes), sum(sizes), f"kept as {SPARE_COPIES}")
+
+    async def _free_home_caches(self, target_bytes: int, dry_run: bool) -> GoneView:
+        excess: Collection[HomeCache] = ()
+        if (homes := self.inventory.home_caches) is not None:
+            caches = await homes.scan()
+            bytes_max = min(self.collector.cache_bytes_max, sum(cache.bytes for cache in caches) - target_bytes)
+            excess = select_least_recently_used(caches, bytes_max, self.collector.wall_ms())
+            if not dry_run:
+                await homes.remove(excess)
+        return GoneView(len(excess), sum(cache.bytes for cache in excess), f"kept as {HOME_CACHES}")
 
     async def _free_images(self, target_bytes: int, dry_run: bool) -> GoneView:
         sizes: Collection[int] = ()

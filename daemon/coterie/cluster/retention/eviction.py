@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Protocol, TypeVar
 
 from coterie.node.ports.blobs import StoredBlob
 
@@ -67,7 +67,18 @@ def select_by_size_and_age(candidates: Iterable[StoredBlob], target_bytes: int, 
     return _take_until_size(target_bytes, sorted(evictable, key=lambda blob: blob.bytes * (blob.used_ms - now_ms)))
 
 
-def select_least_recently_used(candidates: Iterable[StoredBlob], bytes_max: int, now_ms: int) -> list[StoredBlob]:
+class Evictable(Protocol):
+    @property
+    def bytes(self) -> int: ...
+
+    @property
+    def used_ms(self) -> int: ...
+
+
+E = TypeVar("E", bound=Evictable)
+
+
+def select_least_recently_used(candidates: Iterable[E], bytes_max: int, now_ms: int) -> list[E]:
     """Select the least recently used blobs that must be evicted to bring the total size within `bytes_max`."""
     candidates = list(candidates)
     evictable = [blob for blob in candidates if _is_past_grace_period(blob, now_ms)]
@@ -76,13 +87,13 @@ def select_least_recently_used(candidates: Iterable[StoredBlob], bytes_max: int,
     )
 
 
-def _is_past_grace_period(blob: StoredBlob, now_ms: int) -> bool:
+def _is_past_grace_period(blob: Evictable, now_ms: int) -> bool:
     return blob.used_ms < now_ms - GRACE_PERIOD_MS
 
 
-def _take_until_size(target_bytes: int, blobs: Iterable[StoredBlob]) -> list[StoredBlob]:
+def _take_until_size(target_bytes: int, blobs: Iterable[E]) -> list[E]:
     """Return the shortest prefix of `blobs` that totals at least `target_bytes`, or all of them."""
-    selected: list[StoredBlob] = []
+    selected: list[E] = []
     for blob in blobs:
         if target_bytes <= 0:
             break

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple, Protocol
 import structlog
 import trio
 
+from coterie.actions.runner.home_caches import HomeCaches
 from coterie.actions.runner.images.image_space import ImageSpace
 from coterie.actions.runner.job_images.store import JobImageStore
 from coterie.actions.runner.spares import Spares
@@ -109,6 +110,7 @@ class Inventory:
     started_ms: int = field(default_factory=unix_ms)
     spares: Spares | None = None
     """The spare copies of a running daemon."""
+    home_caches: HomeCaches | None = None
     images: ImageSpace | None = None
     job_images: JobImageStore | None = None
     job_image_blobs: frozenset[Cid] = frozenset()

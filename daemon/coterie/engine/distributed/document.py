@@ -38,6 +38,8 @@ class Distribution:
 
     count_slots: Callable[[Sequence[str]], int]
     options: RunOptions
+    project: str = ""
+    """The value of PROJECT_VARIABLE."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,7 @@ def plan_distribution(
         options = replace(distribution.options, maps=limits)
         undivided = [step.id for step in spec.steps if step.type == "map" and step.id not in limits]
         caveats += tuple(f"the map {id_} is one job: use fewer steps, or a short, distinct ID" for id_ in undivided)
-    builder = JobBuilder(full_spec, source, options)
+    builder = JobBuilder(full_spec, source, options, distribution.project if distribution else "")
     jobs = builder.build_whole_workflow() if placement == "run" else builder.build_steps()
     document = {"name": sanitize_name(spec.name or spec.id), "on": EVENT, "jobs": jobs}
     text = json.dumps(document, ensure_ascii=False, indent=1)

@@ -26,6 +26,7 @@ from coterie.engine.distributed.payload import (
 )
 from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
+from coterie.formats.generated_steps import PROJECT_VARIABLE
 from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX, STATE_ACTION, STATE_LABEL
 from coterie_protocols.resources import NO_RESOURCES, Resources
 
@@ -46,6 +47,7 @@ class JobBuilder:
     spec: WorkflowSpec
     has_source: bool
     options: RunOptions | None
+    project: str = ""
 
     def build_whole_workflow(self) -> dict[str, Job]:
         name = self.spec.name or self.spec.id
@@ -117,6 +119,7 @@ class JobBuilder:
             "name": sanitize_name(name),
             "runs-on": [ANY_PEER, *labels] if labels else ANY_PEER,
             "timeout-minutes": JOB_TIMEOUT_MINUTES,
+            **({"env": {PROJECT_VARIABLE: self.project}} if self.project else {}),
             "outputs": outputs,
             "steps": [*setup, {"id": "step", "name": sanitize_name(name), "run": COMMAND}],
         }

@@ -6,12 +6,13 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
+from coterie.actions.runner.home_caches import HOME_CACHES_DIR, HomeCaches
 from coterie.actions.runner.images.image_space import ImageSpace
 from coterie.actions.runner.job_images.store import ImageIndex, JobImageStore
 from coterie.actions.runner.spares import Recipe, SpareKey, Spares
 from coterie.actions.sandbox.isolation.isolation import NOT_CONFINED, Isolation
 from coterie.cluster.retention.collector import BlobCollector
-from coterie.cluster.retention.disk import IMAGE_LAYERS, IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
+from coterie.cluster.retention.disk import HOME_CACHES, IMAGE_LAYERS, IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
 from coterie.cluster.retention.eviction import DAY_MS, GRACE_PERIOD_MS, ClockJumpDetector, RetentionLimits
 from coterie.cluster.retention.inventory import LEGACY_RUNS_KEY, RETAIN, Inventory
 from coterie.cluster.runs.missing_blobs import FileGone
@@ -277,6 +278,24 @@ async def test_images_and_blobs_share_the_size_limit(harness: RetentionHarness, 
     assert [(gone.files, gone.bytes, gone.why) for gone in planned.gone] == [(1, size, f"kept as {IMAGES}")]
     assert await harness.disk.free(size, dry_run=False) == planned
     assert [store.directory.exists() for store in stores[-2:]] == [False, True]
+
+
+async def test_home_caches_are_shown_and_evicted_unless_a_job_has_them(harness: RetentionHarness, tmp_path) -> None:
+    homes = harness.inventory.home_caches = HomeCaches(tmp_path / HOME_CACHES_DIR)
+    size = 1_000_000
+    for age, name in enumerate(("newest", "newer", "older", "busy")):
+        with homes.use(name) as path:
+            (path / "model").write_bytes(os.urandom(size))
+        os.utime(path, (1000 - age, 1000 - age))
+    parts = {part.name: part.bytes for part in (await harness.disk.measure_usage()).parts}
+    assert parts[HOME_CACHES] >= 4 * size
+
+    with homes.use("busy"):
+        harness.collector.cache_bytes_max = 5 * size // 2
+        await harness.collect(days=1)
+        assert sorted(os.listdir(tmp_path / HOME_CACHES_DIR)) == ["busy", "newer", "newest"]
+        await harness.disk.free(size, dry_run=False)
+        assert sorted(os.listdir(tmp_path / HOME_CACHES_DIR)) == ["busy", "newest"]
 
 
 async def test_spare_copies_are_shown_and_evicted_first(harness: RetentionHarness, tmp_path: Path) -> None:

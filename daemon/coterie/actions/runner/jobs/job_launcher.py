@@ -15,6 +15,7 @@ from coterie.actions.runner.actions.action_finder import ActionFinder, may_use_t
 from coterie.actions.runner.containers.engines import EngineProvider
 from coterie.actions.runner.containers.job_containers import ContainerJobConfig, job_containers
 from coterie.actions.runner.files.exchange import ExchangeDirectory
+from coterie.actions.runner.home_caches import HomeCaches, name_home_cache
 from coterie.actions.runner.jobs.engine_setup import EngineSetup, ImageAccess, find_engine_setup, prepare_engine
 from coterie.actions.runner.jobs.environment import (
     link_toolchains,
@@ -71,10 +72,16 @@ class JobLauncher:
     supervisors: Supervisors
     engines: EngineProvider
     spares: Spares
+    home_caches: HomeCaches
     prepare_next_job: Callable[[], Awaitable[None]]
 
     async def run(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
         """Run a job whose workspace exists."""
+        name = name_home_cache(request, self.settings.list_machines(request.config.task.run))
+        with self.home_caches.use(name) if name else nullcontext() as home_cache:
+            return await self._run(request, gpus, home_cache)
+
+    async def _run(self, request: JobRequest, gpus: GpuAccess, home_cache: Path | None) -> JobOutcome:
         mounts = grant_volumes(request, self.settings.volumes, self.settings.find_unlisted)
         self.settings.on_job(request)
         settings, log = self.settings, MaskedLog(request.log, request.config.masker)
@@ -127,6 +134,9 @@ class JobLauncher:
             log.handle_line(text)
         if mounts:
             confinement = await trio.to_thread.run_sync(add_mounts, confinement, mounts, abandon_on_cancel=True)
+        if home_cache is not None:  # a link keeps the real paths that programs record valid for the next job
+            (workspace.home / ".cache").symlink_to(home_cache)
+            confinement = replace(confinement, volumes=(*confinement.volumes, (str(home_cache), True)))
         if request.image is not None:
             from coterie.actions.runner.job_images.layout import add_image  # lazy: it would delay other local runs
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import trio
 
 from coterie.actions.runner.containers.engines import EngineProvider
+from coterie.actions.runner.home_caches import HOME_CACHES_DIR, HomeCaches
 from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR, JobImageStore, UnpackedImage
 from coterie.actions.runner.jobs.contexts import (
     NEEDS_FILE,
@@ -66,6 +67,7 @@ class JobRunner:
         self.engines = EngineProvider(settings.containers)
         self._sandboxes = Sandboxes(work_dir, self.supervisors, probe_cache)
         self.spares = Spares(work_dir)
+        self.home_caches = HomeCaches(work_dir.with_name(HOME_CACHES_DIR))
         self._gpus = GpuPool()
         self._expects_more_jobs = False
         self._env = build_base_environment(settings.env)
@@ -206,6 +208,7 @@ class JobRunner:
             supervisors=self.supervisors,
             engines=self.engines,
             spares=self.spares,
+            home_caches=self.home_caches,
             prepare_next_job=self._prepare_next_job,
         )
         return await launcher.run(request, gpus)

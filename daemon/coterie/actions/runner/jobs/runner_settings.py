@@ -1,7 +1,7 @@
 """The settings for the jobs of a machine, and the variables that they inherit from it."""
 
 import fnmatch
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -16,6 +16,7 @@ from coterie.actions.runner.jobs.sandboxes import SandboxSettings
 from coterie.actions.runner.jobs.volumes import FindUnlisted, Volume, find_unlisted_locally
 from coterie.actions.sandbox.isolation.isolation import ResourceLimits
 from coterie.actions.sandbox.isolation.job_processes import Grace
+from coterie_protocols.names import RunId
 from coterie_protocols.policy import ALLOW_ALL, Policy
 
 JOB_MINUTES: Final = 360.0
@@ -72,6 +73,8 @@ class RunnerSettings(SandboxSettings):
     """Whether an ordinary user's jobs can change system files. Preparing that can take a minute."""
     volumes: tuple[Volume, ...] = ()
     find_unlisted: FindUnlisted = find_unlisted_locally
+    list_machines: Callable[[RunId], Collection[str]] = lambda _: ()
+    """Returns the machines that chose the files of a run or asked for it. Only a daemon knows any."""
 
 
 def select_added_variables(env: Mapping[str, str]) -> dict[str, str]:
