@@ -212,7 +212,7 @@ class Workflow:
     cancels the running steps. `timeout` limits the whole execution, in seconds. A lower `priority` runs first.
 
     `requirements` are the packages that distributed and scheduled runs install: a list for pip, or the path of a
-    requirements file in the source tree.
+    requirements file, a `pyproject.toml`, a script with inline metadata or a virtual environment.
     """
 
     def __init__(

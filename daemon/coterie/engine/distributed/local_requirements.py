@@ -28,42 +28,42 @@ _EDITABLE_OPTIONS: Final = ("-e", "--ed")
 _INDEX_OPTIONS: Final = ("-f", "--f", "-i", "--i", "--ex")
 
 
-def describe_local_requirements(requirements: Sequence[str]) -> Iterator[str]:
-    """Yield lines that change with the local files. The working directory must be the root of the source tree."""
-    return _describe_list("\n".join(requirements), Path(), set())
+def describe_local_requirements(requirements: Sequence[str], tree: Path) -> Iterator[str]:
+    """Yield lines that change with the local files. The working directory must be pip's, in the source `tree`."""
+    return _describe_list("\n".join(requirements), Path(), set(), tree)
 
 
-def _describe_list(text: str, directory: Path, included: set[str]) -> Iterator[str]:
+def _describe_list(text: str, directory: Path, included: set[str], tree: Path) -> Iterator[str]:
     """Other lists are relative to this one's `directory`, packages to the working directory, and indexes to either."""
     for line in _split_lines(text):
         if not line.startswith("-"):
             location = _AFTER_LOCATION.sub("", _NAME_BEFORE_LOCATION.sub("", line))
             # A bare name comes from an index, even if a directory has that name.
             if not _PACKAGE_NAME.fullmatch(location) or os.path.isfile(location):
-                yield from _describe_files(_to_path(location), set())
+                yield from _describe_files(_to_path(location), set(), tree)
             continue
         for option, value in _split_options(line):
             if option.startswith(_INCLUDE_OPTIONS):
-                yield from _describe_included(directory / _to_path(value), included)
+                yield from _describe_included(directory / _to_path(value), included, tree)
             elif option.startswith(_EDITABLE_OPTIONS):
                 # The environment refers to the checkout by its absolute path, which can differ between jobs.
                 yield os.getcwd()
-                yield from _describe_files(_to_path(_AFTER_LOCATION.sub("", value)), set())
+                yield from _describe_files(_to_path(_AFTER_LOCATION.sub("", value)), set(), tree)
             elif option.startswith(_INDEX_OPTIONS):
                 index = _to_path(value)
                 if os.path.exists(directory / index):
                     index = directory / index
                 if index.suffix in (".html", ".htm"):  # a page of links to the files around it
                     index = index.parent
-                yield from _describe_files(index, set())
+                yield from _describe_files(index, set(), tree)
 
 
-def _describe_included(file: Path, included: set[str]) -> Iterator[str]:
+def _describe_included(file: Path, included: set[str], tree: Path) -> Iterator[str]:
     if os.path.isfile(file) and os.path.abspath(file) not in included:
         included.add(os.path.abspath(file))
         text = decode_text(file.read_bytes(), "replace")
         yield text
-        yield from _describe_list(text, file.parent, included)
+        yield from _describe_list(text, file.parent, included, tree)
 
 
 def _split_lines(text: str) -> Iterator[str]:
@@ -96,7 +96,7 @@ def _to_path(location: str) -> Path:
     return Path(unquote(path))
 
 
-def _describe_files(path: Path, visited: set[str]) -> Iterator[str]:
+def _describe_files(path: Path, visited: set[str], tree: Path) -> Iterator[str]:
     """Describe a file or a directory tree. Follow links, as a build does."""
     if not os.access(path, os.R_OK):
         return
@@ -104,8 +104,8 @@ def _describe_files(path: Path, visited: set[str]) -> Iterator[str]:
     if path.is_dir() and real_path not in visited:
         visited.add(real_path)
         for name in sorted(set(os.listdir(path)) - {".git"}):  # .git differs between checkouts of the same files
-            yield from (f"{name}/{line}" for line in _describe_files(path / name, visited))
-    elif path.is_file() and Path(real_path).is_relative_to(Path.cwd()):
+            yield from (f"{name}/{line}" for line in _describe_files(path / name, visited, tree))
+    elif path.is_file() and Path(real_path).is_relative_to(tree):
         with path.open("rb") as file:
             yield f"{hashlib.file_digest(file, 'sha256').hexdigest()} {os.access(path, os.X_OK)}"
     elif path.is_file():

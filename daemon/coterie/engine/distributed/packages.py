@@ -19,17 +19,18 @@ from typing import Final
 import coterie
 import coterie_protocols
 from coterie.engine.distributed.local_requirements import describe_local_requirements
-from coterie.formats.generated_steps import RUN_MODULE
+from coterie.formats.generated_steps import NO_DEPENDENCIES, RUN_MODULE
 
 COMMAND: Final = f"{RUN_MODULE} coterie.engine.distributed.packages"
 ENVIRONMENT_DIR: Final = ".coterie-packages"
 """The environment's directory in the job's home."""
 
 
-def compute_key(requirements: Sequence[str]) -> str:
+def compute_key(requirements: Sequence[str], tree: Path | None = None) -> str:
     """Return the key of the environment's cache. It covers the local packages and lists that the requirements name."""
     machine = [os.path.realpath(sys.executable), sys.version, platform.machine(), platform.libc_ver()]
-    digest = hashlib.sha256(json.dumps([machine, requirements, *describe_local_requirements(requirements)]).encode())
+    local = describe_local_requirements(requirements, tree or Path.cwd())
+    digest = hashlib.sha256(json.dumps([machine, requirements, *local]).encode())
     return f"coterie-packages-{digest.hexdigest()}"
 
 
@@ -46,10 +47,12 @@ def install(requirements: Sequence[str], directory: Path) -> int:
         installer = ["uv", "pip", "install", "--python", str(python), "--link-mode", "copy"]
     else:
         sys.exit("error: this machine cannot install packages; install python3-venv or uv on it")
+    if NO_DEPENDENCIES in requirements:
+        installer.append(NO_DEPENDENCIES)
     venv.create(directory, clear=True, symlinks=True, with_pip=has_pip)
     constraints = _declare_coterie(directory)
     with NamedTemporaryFile("w", encoding="utf-8", dir=".", suffix=".txt") as file:  # `-r` is relative to this file
-        file.write("\n".join(requirements))
+        file.write("\n".join(line for line in requirements if line != NO_DEPENDENCIES))
         file.flush()
         code = subprocess.call([*installer, "-c", constraints, "-r", file.name])
     _relocate_scripts(python)
