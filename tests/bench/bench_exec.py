@@ -39,6 +39,13 @@ ROUNDS: Final = 3
 QUICK_SCALE: Final = 0.01
 TREE_FILE_BYTES: Final = 4096
 COMPRESS: Final = 'xz -9e -T1 <"$1" | wc -c'
+UV_SCRIPT: Final = """# /// script
+# dependencies = ["lxml"]
+# ///
+import sys
+from lxml import html
+print(html.fromstring(f"<p>{sys.argv[1]}</p>").text)
+"""
 HYPERQUEUE: Final = """
 import json
 from hyperqueue import Job, LocalCluster
@@ -251,6 +258,43 @@ def measure_program(bench: Bench) -> Iterator[Figure]:
     yield from compare(f"compressing {len(names)} files of 1 MB", times_s, "HyperQueue", peer_s, 1.1)
 
 
+def measure_uv(bench: Bench) -> Iterator[Figure]:
+    """Both have a warm cache, because each has run the list before."""
+    if shutil.which("uv") is None:
+        print("skipped the case uv, because that program is missing", file=sys.stderr)
+        return
+    count = bench.count(60)
+    (bench.tree / "parse.py").write_text(UV_SCRIPT)
+    items = bench.write_list(range(count))
+    command = ("uv", "run", "--quiet", "--python", sys.executable, "parse.py")
+    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
+        machines.exec("--each", items, *command)
+        time_s = bench.repeat(lambda: machines.exec("--each", items, *command).cpu_s)
+    bench.run(*command, "0")
+    peer_s = bench.measure_peer("parallel", lambda: bench.run("parallel", "-j2", "-k", "-a", items, *command).cpu_s)
+    yield from compare(f"{count} items with uv run: CPU", {CURRENT: time_s}, "GNU parallel", peer_s, 1.3)
+
+
+def measure_chunks(bench: Bench) -> Iterator[Figure]:
+    size_mb = bench.count(200)
+
+    def compress(machines: Machines) -> float:
+        generator = Random()  # no machine may have the file from an earlier round
+        words = [generator.randbytes(generator.randint(1, 5)).hex() for _ in range(5000)]
+        with (bench.tree / "big.jsonl").open("w") as file:
+            while file.tell() < size_mb * 1_000_000:
+                file.write(
+                    f'{{"id": {generator.getrandbits(32)}, "text": "{" ".join(generator.choices(words, k=100))}"}}\n'
+                )
+        return machines.exec("--each-chunk", "big.jsonl", "gzip").wall_s
+
+    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
+        time_s = bench.repeat(partial(compress, machines))
+    peer = ("parallel", "-j2", "-k", "--pipepart", "-a", "big.jsonl", "gzip")
+    peer_s = bench.measure_peer("parallel", lambda: bench.run(*peer).wall_s)
+    yield from compare(f"gzip on chunks of {size_mb} MB", {CURRENT: time_s}, "parallel --pipepart", peer_s, 2.5)
+
+
 def measure_million(bench: Bench) -> Iterator[Figure]:
     """Compare a list with one of a twentieth of its length. Each round has new daemons, whose peaks start low."""
     small, large = bench.count(50_000), bench.count(1_000_000)
@@ -297,6 +341,8 @@ CASES: Final = {
     "tree": measure_tree,
     "transfer": measure_transfer,
     "program": measure_program,
+    "uv": measure_uv,
+    "chunks": measure_chunks,
     "million": measure_million,
     "output": measure_output,
 }

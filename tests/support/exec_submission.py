@@ -7,7 +7,7 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from coterie.features.exec.command import exec_command
-from coterie.features.exec.options import FailureLimit, Options
+from coterie.features.exec.options import Options
 from coterie.features.exec.submission import Submission
 
 Machines = Sequence[tuple[str, str]]
@@ -54,9 +54,8 @@ class Submitted:
 
     def __init__(self, command_line: list[str], machines: Machines = UPGRADED) -> None:
         values = exec_command.make_context("exec", command_line).params
-        if values["max_failures"] is not None:
-            values["max_failures"] = FailureLimit.parse(values["max_failures"])
-        options = Options(**{name: values[name] for name in Options.__slots__})
+        options = Options.parse({name: values[name] for name in Options.__slots__})
+        options.check()
         self._client = FakeClient(machines)
         self._request = Submission(self._client, options, Path("..")).upload()
         self.jobs = json.loads(self._request["text"])["jobs"]

@@ -301,3 +301,11 @@ class PartWriter:
         if file is not None:
             file.close()
             self._on_part(Path(file.name))
+
+
+def read_range(file: IO[bytes], start: int, end: int) -> Iterator[bytes]:
+    """Yield less if the file is shorter."""
+    file.seek(start)
+    while start < end and (chunk := file.read(min(CHUNK_BYTES, end - start))):
+        start += len(chunk)
+        yield chunk

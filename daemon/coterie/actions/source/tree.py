@@ -25,7 +25,6 @@ from coterie.actions.source.work_tree import (
     build_file_count_error,
     build_size_error,
 )
-from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie_protocols.errors import UserError
 
 Mode = Literal["w", "a"]
@@ -128,15 +127,15 @@ def pack_files(root: Path, names: Collection[str], out: Path) -> tuple[frozenset
     return result.names, result.skipped
 
 
-def fits_in_source(root: Path, names: Collection[str]) -> bool:
-    """Return whether the tar file of these files is within the limits of a daemon that has the default settings."""
+def fits_in_source(root: Path, names: Collection[str], bytes_max: int) -> bool:
+    """Return whether the tar file of these files is within the limits."""
     if len(names) > FILES_MAX:
         return False
     size_bytes = tarfile.RECORDSIZE
     for name in names:
         with suppress(FileNotFoundError, PermissionError):  # packing skips these
             size_bytes += os.lstat(f"{root}/{name}").st_size + len(os.fsencode(name)) + _ENTRY_OVERHEAD_BYTES
-    return size_bytes <= DEFAULT_BLOB_BYTES_MAX
+    return size_bytes <= bytes_max
 
 
 def _pack(

@@ -151,12 +151,16 @@ class WorkTreeRecorder:
                 yield number, self.record(module, commit, f"{prefix}{name}/", depth_max - 1)
 
 
+class TreeTooLarge(UserError):
+    """A source tree has too many files or bytes."""
+
+
 def build_file_count_error(root: Path, files_max: int, names: Iterable[str]) -> UserError:
     """Return the error for too many files, naming the top-level directory that has the most."""
     directory, count = Counter(name.partition("/")[0] for name in names).most_common(1)[0]
-    return UserError(
+    return TreeTooLarge(
         f"{root}: more than {files_max} files, {count} of them in {directory}",
-        "add the files that the run does not need to .gitignore",
+        "move the files that the run does not need, or in a Git repository, add them to .gitignore",
     )
 
 
@@ -164,7 +168,10 @@ def build_size_error(root: Path, bytes_max: int, sizes: Mapping[str, int]) -> Us
     """Return the error for too many bytes, naming the largest files."""
     largest = sorted(sizes, key=lambda name: -sizes[name])[:LARGEST_FILES_SHOWN]
     details = ", ".join(f"{name} ({sizes[name]} bytes)" for name in largest)
-    return UserError(f"{root}: more than {bytes_max} bytes; largest files: {details}", "add large files to .gitignore")
+    return TreeTooLarge(
+        f"{root}: more than {bytes_max} bytes; largest files: {details}",
+        "move large files, or in a Git repository, add them to .gitignore",
+    )
 
 
 def parse_gitlinks(output: str) -> Iterator[str]:

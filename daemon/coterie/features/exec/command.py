@@ -5,7 +5,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, Final
 
 import click
 
@@ -13,6 +13,7 @@ from coterie.cli.options import complete_run, daemon_options, get_client, reject
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
 
+_PATH: Final = click.Path(path_type=Path)
 _failed_option = single_option(
     "--failed",
     type=click.Path(dir_okay=False, writable=True, path_type=Path),
@@ -37,28 +38,66 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
     return value
 
 
+_OPTIONS_BY_TASK: Final = {
+    "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size"),
+    "Files": ("outputs", "include", "exclude", "stdin", "batch_size", "force"),
+    "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file", "secret", "secret_file"),
+    "Machines and speed": ("on", "jobs", "rate"),
+    "Failures": ("retries", "timeout", "max_failures", "failed", "resume"),
+    "Long and repeated runs": ("detach", "state", "name", "cron"),
+}
+
+
+class _ExecCommand(click.Command):
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        records = {option.name: record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))}
+        for title, names in _OPTIONS_BY_TASK.items():
+            with formatter.section(title):
+                formatter.write_dl([records.pop(name) for name in names])
+        with formatter.section("Other options"):
+            formatter.write_dl(list(records.values()))
+
+
 @click.command(
     "exec",
+    cls=_ExecCommand,
     context_settings={"allow_interspersed_args": False},
     epilog="Example:  coterie exec --each urls.txt -- python3 scrape.py {}",
 )
 @daemon_options
-@single_option(
-    "--each", type=click.Path(path_type=Path), metavar="FILE", help="Run once for each line. - is standard input."
+@click.option(
+    "--each",
+    type=_PATH,
+    multiple=True,
+    metavar="FILE",
+    help="Run once for each line. - is standard input. Repeat it for every combination.",
 )
+@single_option("--each-row", type=_PATH, metavar="FILE", help="Run once for each row of CSV, TSV or JSON Lines.")
+@single_option("--each-chunk", type=_PATH, metavar="FILE", help="Run once for each part, as its standard input.")
+@single_option("--chunk-size", metavar="SIZE", help="Lines in a part, or bytes with a unit.  [default: 1MiB]")
 @click.option("--each-file", multiple=True, metavar="PATTERN", help="Run once for each file that matches. Quote it.")
 @click.option("--on", multiple=True, metavar="LABEL", help="A label that the machine must have, or its name.")
 @click.option("--output", "outputs", multiple=True, metavar="DIR", help="Bring back what the command writes there.")
 @click.option("--include", multiple=True, metavar="PATTERN", help="Also send these files, which Git ignores.")
+@click.option("--exclude", multiple=True, metavar="PATTERN", help="Leave these files out of the source tree.")
 @click.option("--stdin", is_flag=True, help="Send standard input to the command.")
 @single_option("--state", metavar="DIR", help="Save this directory until the command succeeds, to continue from.")
 @single_option("--name", metavar="NAME", help="Name the run, and pass its --state to the next one.")
 @single_option("--cron", metavar="SCHEDULE", help="Run it on this schedule, in UTC. Needs --name.")
+@single_option(
+    "--requirements",
+    type=_PATH,
+    metavar="PATH",
+    help="Install the packages of a requirements file, a pyproject.toml, a script or a virtual environment.",
+)
+@click.option("--no-cache", is_flag=True, help="Start with an empty ~/.cache, and do not keep it.")
 @single_option("--setup", metavar="COMMAND", help="A shell command that runs first, once on each machine.")
 @click.option("--env", multiple=True, metavar="K[=V]", help="Set a variable. Every machine can read it.")
 @click.option(
     "--secret", multiple=True, metavar="NAME", help="Set a masked variable, from your environment or `coterie secret`."
 )
+@click.option("--env-file", type=_PATH, multiple=True, metavar="FILE", help="Variables as NAME=value lines.")
+@click.option("--secret-file", type=_PATH, multiple=True, metavar="FILE", help="Secrets as NAME=value lines.")
 @single_option(
     "-j", "--jobs", type=click.IntRange(1), metavar="N", help="Items at a time, in total.  [default: one for each slot]"
 )
@@ -97,27 +136,27 @@ def exec_command(
     The command runs in a copy of the current directory. The output of items is printed as it arrives, in the order of
     the list. With --json, each item gets a record instead. Ctrl-C cancels the run.
 
-    {} stands for the item, {.} for the item without its extension, {/} for its base name, and {/.} for both. Without
+    {} stands for the item, {.} for the item without its extension, {/} for its base name, {/.} for both, {//} for its
+    directory and {#} for its number. {name} and {1} stand for a column of a row, or for one of several lists. Without
     any of these, the item is the last argument. No shell reads it.
     """
-    from coterie.features.exec.options import FailureLimit, Options, parse_directory, parse_outputs
+    from coterie.features.exec.options import Options
     from coterie.features.exec.outcome import DeliveryOptions
     from coterie.features.exec.records import Destination
     from coterie.features.exec.session import Session
 
-    outputs = parse_outputs(values.pop("outputs"))
-    if values["state"] is not None:
-        values["state"] = parse_directory("--state", values["state"])
-    if values["max_failures"] is not None:
-        values["max_failures"] = FailureLimit.parse(values["max_failures"])
-    options = Options(outputs=outputs, **values)
+    options = Options.parse(values)
     if resume is None:
         options.check()
-    elif any(values.values()):
+    elif any(value for name, value in values.items() if name != "outputs"):
         raise UserError("--resume keeps the run's command and options", "to change them, use --failed and a new --each")
+    if failed is not None and options.each_chunk:
+        raise UserError("--failed cannot list the parts of --each-chunk", "omit it, and retry them with --resume")
     is_waiting = not detach and not options.cron
     _check_delivery(failed, unordered, is_waiting=is_waiting)
-    delivery = DeliveryOptions(Destination(os.getcwd(), outputs), force, failed, unordered, as_json and is_waiting)
+    delivery = DeliveryOptions(
+        Destination(os.getcwd(), options.outputs), force, failed, unordered, as_json and is_waiting
+    )
     with _open_scratch() as scratch:
         session = Session(get_client(socket), delivery, detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)

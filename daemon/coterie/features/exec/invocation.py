@@ -1,8 +1,6 @@
 """What the command and its jobs agree on. Submitted runs contain these names, so they are part of the wire format."""
 
 import json
-import posixpath
-import re
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -10,7 +8,7 @@ from coterie_protocols.errors import UserError
 
 VERSION: Final = 2
 """Of the invocation, and thereby of the job's artifacts and saves. Version 1, of release 0.6.0, lacks the key."""
-_KEYS_SINCE_VERSION_2: Final = ("version", "state", "has_stdin")
+_KEYS_SINCE_VERSION_2: Final = ("version", "state", "has_stdin", "has_rows", "has_requirements")
 STEP: Final = "command"
 """The ID of the only job, or of the map."""
 INVOCATION_VARIABLE: Final = "COTERIE_EXEC"
@@ -22,7 +20,8 @@ WARNINGS_OUTPUT: Final = "warnings"
 SINGLE_ARTIFACT: Final = "command.files"
 STDOUT_MEMBER: Final = "stdout/data"
 """A batch appends the output of each item that succeeds. The item's result is its offset and its length."""
-PLACEHOLDER: Final = re.compile(r"\{(/?)(\.?)\}")
+REQUIREMENTS_FILE: Final = ".coterie-requirements.txt"
+"""In the root of the source tree. Pins with hashes would not fit in the invocation."""
 
 
 class Invocation(NamedTuple):
@@ -39,11 +38,14 @@ class Invocation(NamedTuple):
     has_input_files: bool = False
     state: str = ""
     has_stdin: bool = False
+    """In a list, each item's file is its standard input."""
+    has_rows: bool = False
+    has_requirements: bool = False
 
     @property
     def version(self) -> int:
         """The oldest version that can express it, so that as many machines as possible can run it."""
-        return 2 if self.state or self.has_stdin else 1
+        return 2 if self.state or self.has_stdin or self.has_rows or self.has_requirements else 1
 
     def encode(self) -> str:
         fields = {"version": self.version, **self._asdict()}
@@ -58,17 +60,6 @@ class Invocation(NamedTuple):
         if fields.pop("version", 1) > VERSION:
             raise UserError("the command was submitted by a newer release of Coterie", "upgrade this machine")
         return cls(**fields)
-
-    def fill(self, item: str) -> list[str]:
-        """Return the arguments for an item. There is one pass, so that a placeholder in the item stays text."""
-        if not any(map(PLACEHOLDER.search, self.arguments)):
-            return [*self.arguments, item]
-
-        def substitute(match: re.Match[str]) -> str:
-            text = posixpath.basename(item) if match[1] else item
-            return re.sub(r"\.[^/.]*\Z", "", text) if match[2] else text
-
-        return [PLACEHOLDER.sub(substitute, argument) for argument in self.arguments]
 
 
 def name_inputs(batch: str) -> str:

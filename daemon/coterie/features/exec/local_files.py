@@ -6,6 +6,7 @@ import sqlite3
 import stat
 from collections.abc import Generator, Iterator
 from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 from typing import IO, Final
 from zipfile import ZipFile
@@ -14,6 +15,7 @@ from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.features.exec.delivery_log import Claim, Delivered, DeliveryLog, list_delivered
 from coterie.features.exec.options import is_in_git, is_within
+from coterie.features.exec.output_paths import name_output
 from coterie.features.exec.records import Destination
 from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
 from coterie_protocols.errors import UserError
@@ -35,6 +37,20 @@ class Notes(list[str]):
         self.total += 1
         if len(self) < NOTES_KEPT_MAX:
             self.append(escape_name(text))
+
+
+@dataclass(frozen=True, slots=True)
+class DeliveryNotes:
+    problems: Notes = field(default_factory=Notes)
+    changed: Notes = field(default_factory=Notes)
+    """The files that need `force`."""
+    replaced: Notes = field(default_factory=Notes)
+    unnamed: Notes = field(default_factory=Notes)
+    """The files outside the named directories."""
+    stale_journals: Notes = field(default_factory=Notes)
+    """The new names of the journals whose databases were replaced."""
+    without_metadata: Notes = field(default_factory=Notes)
+    """What was written, but could not be given its time or its mode."""
 
 
 def read_deliveries(top: Path) -> Iterator[str]:
@@ -61,9 +77,9 @@ class LocalFiles:
     deliveries fails. Call `close` also after an error.
     """
 
-    def __init__(self, destination: Destination, force: bool) -> None:
+    def __init__(self, destination: Destination, force: bool, notes: DeliveryNotes | None = None) -> None:
         self._top = Path(destination.directory)
-        self._outputs = destination.outputs
+        self._outputs = [path for path in destination.outputs if not os.path.isabs(path)]
         self._force = force
         self._committed = CommittedFiles()
         self._open_log: DeliveryLog | None = None
@@ -73,16 +89,14 @@ class LocalFiles:
         self._shared_directory: PurePosixPath | None = None
         """The last directory that has kept its name. It has that for every owner, so it need not be claimed again."""
         self._with_old_journals: list[str] = []
-        self.problems = Notes()
-        self.changed = Notes()
-        """The files that need `force`."""
-        self.replaced = Notes()
-        self.unnamed = Notes()
-        """The files outside the named directories."""
-        self.stale_journals = Notes()
-        """The new names of the journals whose databases were replaced."""
-        self.without_metadata = Notes()
-        """What was written, but could not be given its time or its mode."""
+        self.notes = notes or DeliveryNotes()
+        self._elsewhere = {
+            name_output(path): LocalFiles(
+                Destination(os.path.dirname(path), [os.path.basename(path)]), force, self.notes
+            )
+            for path in filter(os.path.isabs, destination.outputs)
+        }
+        """For each output directory that is not below `_top`, by its name in the job."""
 
     @property
     def _log(self) -> DeliveryLog:
@@ -112,16 +126,22 @@ class LocalFiles:
         `owner` is the number of the item or the batch that has written it, as the user counts them. Return the file's
         name, which has a suffix after a conflict.
         """
+        first, slash, rest = entry.name.partition("/")
+        if (other := self._elsewhere.get(first)) is not None:
+            other._top.mkdir(parents=True, exist_ok=True)
+            return str(other._top / other.write(replace(entry, name=other._outputs[0] + slash + rest), content, owner))
         path = PurePosixPath(entry.name)
         if ".." in path.parts or is_in_git(path) or "\0" in entry.name:
-            self.problems.add(f"{path} was not written, because it leads into .git or out of its directory")
+            self.notes.problems.add(f"{path} was not written, because it leads into .git or out of its directory")
             return entry.name
         if not is_within(str(path), self._outputs):
             if not entry.is_directory:
-                self.unnamed.add(str(path))
+                self.notes.unnamed.add(str(path))
             return entry.name
         if str(path) in self._outputs and not entry.is_directory:  # a conflict would put a name beside the directory
-            self.problems.add(f"{path} was not written, because it is a file with the name of an output directory")
+            self.notes.problems.add(
+                f"{path} was not written, because it is a file with the name of an output directory"
+            )
             return entry.name
         try:
             with _explain_log_errors():
@@ -132,9 +152,9 @@ class LocalFiles:
                     directory = self._claim_directory(path.parent, owner)
                     return str(self._write_file(entry, content, directory / path.name, owner))
         except NotADirectoryError:
-            self.problems.add(f"{path} was not written, because a link or a file is in its way")
+            self.notes.problems.add(f"{path} was not written, because a link or a file is in its way")
         except OSError as error:
-            self.problems.add(f"cannot write {path}: {error.strerror or error}")
+            self.notes.problems.add(f"cannot write {path}: {error.strerror or error}")
         return entry.name
 
     def _claim_directory(self, path: PurePosixPath, owner: int) -> PurePosixPath:
@@ -156,7 +176,7 @@ class LocalFiles:
             renamed = path.with_name(f"{path.name}.batch-{own.owner:03}")
             if self._log.find_claim(str(renamed)) != own:  # a directory is claimed again for each of its files
                 both = f"items or batches {other.owner} and {own.owner}"
-                self.problems.add(f"{both} both wrote {path}; the second is {renamed}")
+                self.notes.problems.add(f"{both} both wrote {path}; the second is {renamed}")
             path = renamed
         self._log.add_claim(str(path), own)
         return path, True
@@ -208,7 +228,7 @@ class LocalFiles:
         earlier = self._log.find(name) if existing else Delivered("")
         is_replacing = existing not in ("", digest)
         if is_replacing and (not self._may_replace(name, existing, earlier) or self._has_local_log(parent, path)):
-            self.changed.add(name)
+            self.notes.changed.add(name)
             return
         has_old_journal = earlier.has_old_journal or (is_replacing and bool(self._list_journals(name)))
         if has_old_journal:
@@ -218,7 +238,7 @@ class LocalFiles:
             return
         os.replace(self._draft, path.name, src_dir_fd=parent, dst_dir_fd=parent)
         if is_replacing:
-            self.replaced.add(name)
+            self.notes.replaced.add(name)
             self._log.record(name, Delivered(digest, "", has_old_journal))
 
     def _may_replace(self, name: str, digest: str, earlier: Delivered) -> bool:
@@ -251,9 +271,11 @@ class LocalFiles:
             os.utime(descriptor, ns=(entry.mtime_ns, entry.mtime_ns))
             os.fchmod(descriptor, mode)
         except (OSError, OverflowError):  # FAT has no modes, and a directory can belong to another user
-            self.without_metadata.add(entry.name)
+            self.notes.without_metadata.add(entry.name)
 
     def close(self) -> None:
+        for other in self._elsewhere.values():
+            other.close()
         if self._open_log is None:
             return
         with _explain_log_errors(), closing(self._open_log) as log:
@@ -275,14 +297,14 @@ class LocalFiles:
         stale = journal.with_name(f"{journal.name}.stale-{os.urandom(4).hex()}")
         with open_directory(self._top, journal.parts[:-1]) as parent:
             os.rename(journal.name, stale.name, src_dir_fd=parent, dst_dir_fd=parent)
-        self.stale_journals.add(str(stale))
+        self.notes.stale_journals.add(str(stale))
 
     def _finish_directory(self, entry: FileEntry) -> None:
         try:
             with open_directory(self._top, PurePosixPath(entry.name).parts) as directory:
                 self._set_metadata(directory, entry)
         except OSError:  # it has been moved since it was created
-            self.without_metadata.add(entry.name)
+            self.notes.without_metadata.add(entry.name)
 
 
 def _hash_file(parent: int, name: str) -> str:

@@ -2,18 +2,40 @@
 
 import os
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from fractions import Fraction
+from functools import partial
 from pathlib import Path, PurePosixPath
-from typing import Final
+from typing import Any
 
-from coterie.features.exec.invocation import PLACEHOLDER
+from coterie.actions.source.home_directories import contains_home
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
 
-_SHELLS: Final = frozenset({"sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "fish", "csh", "tcsh"})
-_SHELL_HINT: Final = """pass the item as an argument: sh -c 'wc -l "$1"' sh {}"""
+
+@dataclass(frozen=True, slots=True)
+class ChunkSize:
+    """The value of `--chunk-size`: a number of lines, or of bytes."""
+
+    number: int
+    is_lines: bool
+
+    @classmethod
+    def parse(cls, text: str) -> "ChunkSize":
+        """Raise UserError."""
+        from coterie.formats.quantities import parse_size_bytes  # slow to import
+
+        error = UserError(
+            f"--chunk-size cannot be {text!r}", "use a number of lines such as 1000, or a size such as 10MB"
+        )
+        try:
+            number = parse_size_bytes(text)
+        except (ValueError, OverflowError):
+            raise error from None
+        if number < 1 or re.fullmatch(r"[0-9]+\.[0-9]+", text.strip()):
+            raise error
+        return cls(number, is_lines=text.strip().isdecimal())
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +62,7 @@ class Options:
     """See the command for each."""
 
     arguments: tuple[str, ...]
-    each: Path | None
+    each: tuple[Path, ...]
     each_file: tuple[str, ...]
     on: tuple[str, ...]
     outputs: tuple[str, ...]
@@ -58,17 +80,56 @@ class Options:
     timeout: float | None
     stdin: bool = False
     max_failures: FailureLimit | None = None
+    each_row: Path | None = None
+    each_chunk: Path | None = None
+    chunk_size: ChunkSize | None = None
+    requirements: Path | None = None
+    exclude: tuple[str, ...] = ()
+    env_file: tuple[Path, ...] = ()
+    secret_file: tuple[Path, ...] = ()
+    no_cache: bool = False
+
+    @classmethod
+    def parse(cls, values: Mapping[str, Any]) -> "Options":
+        """Convert the values that Click has read. Raise UserError."""
+        parsers: dict[str, Callable[[Any], object]] = {
+            "outputs": parse_outputs,
+            "state": partial(parse_directory, "--state"),
+            "max_failures": FailureLimit.parse,
+            "chunk_size": ChunkSize.parse,
+        }
+        parsed = {name: parse(values[name]) for name, parse in parsers.items() if values[name] is not None}
+        return cls(**{**values, **parsed})
+
+    @property
+    def item_options(self) -> list[str]:
+        values = {
+            "--each": self.each,
+            "--each-row": self.each_row,
+            "--each-file": self.each_file,
+            "--each-chunk": self.each_chunk,
+        }
+        return [name for name, value in values.items() if value]
+
+    @property
+    def has_rows(self) -> bool:
+        return self.each_row is not None or len(self.each) > 1
 
     @property
     def has_items(self) -> bool:
-        return self.each is not None or bool(self.each_file)
+        return bool(self.item_options)
 
     def check(self) -> None:
         """Raise UserError."""
         if not self.arguments:
             raise UserError("there is no command to run", "for example: coterie exec -- uname -n")
-        if self.each is not None and self.each_file:
-            raise UserError("--each and --each-file cannot be combined", "to send further files, use --include")
+        if len(self.item_options) > 1:
+            names = " and ".join(self.item_options)
+            raise UserError(f"{names} cannot be combined", "to send further files, use --include")
+        if self.chunk_size and not self.each_chunk:
+            raise UserError("--chunk-size applies to --each-chunk", "add that, or omit it")
+        if self.each_chunk and self.cron is not None:
+            raise UserError("--each-chunk cannot be scheduled", "divide the file with `split`, and use --each-file")
         if self.cron is not None and not self.name:
             raise UserError("--cron needs --name", "for example: --name prices")
         if self.name is not None and not re.fullmatch(STATE_NAME_PATTERN, self.name):
@@ -77,37 +138,9 @@ class Options:
             raise UserError("--state has one writer, so it cannot be used with items", "return files with --output")
         if self.stdin and (self.has_items or self.cron is not None):
             raise UserError("--stdin is for one command that runs once", "put the input in a file, or use --each -")
-        if self.has_items:
-            _require_items_as_data(self.arguments)
-        elif self.jobs or self.rate or self.batch_size or self.max_failures:
+        if not self.has_items and (self.jobs or self.rate or self.batch_size or self.max_failures):
             names = "--jobs, --rate, --batch-size and --max-failures"
             raise UserError(f"{names} apply to items", "add --each or --each-file")
-
-
-def _require_items_as_data(arguments: Sequence[str]) -> None:
-    if PLACEHOLDER.search(arguments[0]):
-        raise UserError("the program's name has a placeholder", "do not quote the whole command: -- wc -l {}")
-    for position, argument in enumerate(arguments):
-        if os.path.basename(argument) in _SHELLS:
-            _check_shell(arguments[position + 1 :])
-
-
-def _check_shell(arguments: Sequence[str]) -> None:
-    operands = list(arguments)
-    has_script = False
-    while operands and operands[0].startswith(("-", "+")):
-        option = operands.pop(0)
-        letters = "" if option.startswith("--") else option
-        has_script |= "c" in letters
-        if "o" in letters.lower() or option in ("--rcfile", "--init-file"):
-            del operands[:1]  # its value
-    if not has_script:
-        return
-    if not operands or PLACEHOLDER.search(operands[0]):
-        raise UserError("the shell would run each item as part of its script", _SHELL_HINT)
-    is_item_first = len(operands) == 1 or PLACEHOLDER.search(operands[1])
-    if is_item_first and re.search(r"\$\{?[1@*]", operands[0]) and not re.search(r"\$\{?0", operands[0]):
-        raise UserError("the shell would take the item as $0, and not as $1", _SHELL_HINT)
 
 
 def parse_directory(option: str, text: str) -> str:
@@ -121,9 +154,23 @@ def parse_directory(option: str, text: str) -> str:
 
 
 def parse_outputs(texts: Iterable[str]) -> tuple[str, ...]:
-    """Return the outermost of the named directories."""
-    names = {parse_directory("--output", text) for text in texts}
+    """Return the outermost of the named directories. Those that are not below the current one are absolute."""
+    names = set(map(_parse_output, texts))
     return tuple(sorted(name for name in names if not is_within(name, names - {name})))
+
+
+def _parse_output(text: str) -> str:
+    if not is_within(os.path.relpath(text or "."), [".."]):
+        return parse_directory("--output", text)
+    path = Path(text).resolve()
+    if path.is_relative_to(Path.cwd()):  # a link has led back here
+        return parse_directory("--output", str(path))
+    if Path.cwd().is_relative_to(path) or contains_home(path) or is_in_git(path):
+        problem = f"--output {text!r} contains your home directory or the current one, or is in .git"
+        raise UserError(problem, "name a directory that is only for the results")
+    if path.exists() and not path.is_dir():
+        raise UserError(f"--output {text!r} is a file", "name a directory")
+    return str(path)
 
 
 def is_within(name: str, directories: Iterable[str]) -> bool:

@@ -18,7 +18,7 @@ from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
     from coterie.features.exec.delivery import Delivery, Failure
-    from coterie.features.exec.local_files import LocalFiles, Notes
+    from coterie.features.exec.local_files import DeliveryNotes, Notes
     from coterie.formats.documents import RunDocument
 
 LISTED_MAX: Final = 200
@@ -63,7 +63,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
 
             files = LocalFiles(options.destination, options.force)
             failures = _deliver(Delivery(client, run["run"], artifacts, files, shown.stdout, scratch), shown)
-            has_all_files = report_files(files, run)
+            has_all_files = report_files(files.notes, run)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
@@ -107,7 +107,7 @@ def _format_notes(names: "Notes") -> str:
     return f"{names[0]} and {names.total - 1:,} more"
 
 
-def report_files(files: "LocalFiles", run: "RunDocument") -> bool:
+def report_files(files: "DeliveryNotes", run: "RunDocument") -> bool:
     """Return whether all were written."""
     print_some([f"error: {problem}" for problem in files.problems], files.problems.total)
     has_failed = run["status"] != "success"

@@ -51,17 +51,16 @@ def _pack_stdin(part_bytes: int, scratch: Path) -> dict[str, Path]:
 
 def warn_about_unsent_input(options: Options) -> bool:
     """Return whether there is any. It stays unread, because it may belong to a loop around this command."""
-    if options.stdin or not _count_waiting() or _is_list(options.each):
+    lists = filter(None, (*options.each, options.each_row, options.each_chunk))
+    if options.stdin or not _count_waiting() or any(map(_is_stdin, lists)):
         return False
     remedy = "put it in a file" if options.has_items or options.cron else "add --stdin"
     print_message(f"warning: standard input is not sent to the command; {remedy}, or add </dev/null to silence this")
     return True
 
 
-def _is_list(each: Path | None) -> bool:
-    if each is None:
-        return False
-    return str(each) == "-" or (each.exists() and os.path.samestat(each.stat(), os.fstat(0)))
+def _is_stdin(path: Path) -> bool:
+    return str(path) == "-" or (path.exists() and os.path.samestat(path.stat(), os.fstat(0)))
 
 
 def _count_waiting() -> int:

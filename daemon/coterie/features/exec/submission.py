@@ -2,8 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Sequence
-from itertools import pairwise
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -14,22 +13,29 @@ from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
 from coterie.features.exec.invocation import (
-    PLACEHOLDER,
+    REQUIREMENTS_FILE,
     SEED_ARTIFACT,
     Invocation,
     name_workflow_file,
 )
-from coterie.features.exec.items import read_items, require_item_count
+from coterie.features.exec.item_selection import select_items
+from coterie.features.exec.lists.chunks import Chunks
+from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.exec.machines import count_slots, explain_batches, name_outdated, resolve_labels, select_machines
+from coterie.features.exec.missing_files import warn_about_missing_files
 from coterie.features.exec.options import Options, is_within
+from coterie.features.exec.output_paths import name_output, rewrite_arguments
+from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.standard_input import upload_stdin
-from coterie.features.exec.tree import LocalTree
+from coterie.features.exec.tree import LocalTree, append_to_source
 from coterie.features.exec.uploads import Uploads
 from coterie.features.exec.workflow import WorkflowBuilder
+from coterie.formats.generated_steps import name_project
 from coterie_protocols.errors import UserError, format_truncated_list
 from coterie_protocols.resources import parse_request
 
 if TYPE_CHECKING:
+    from coterie.features.exec.lists.inputs import InputPacker
     from coterie.formats.documents import NamedStateDocument
 
 
@@ -39,14 +45,14 @@ class Submission:
     def __init__(self, client: Client, options: Options, scratch: Path) -> None:
         self._client = client
         self._options = options
-        self._tree = LocalTree(options.outputs, options.state)
+        self._tree = LocalTree(options.outputs, options.state, options.exclude, options.secret_file)
         self._uploads = Uploads(client, self._tree, scratch)
-        self._included = self._tree.match_files("--include", options.include)
-        self._files = self._tree.match_files("--each-file", options.each_file)
-        require_item_count(self._files)
+        self._included = self._tree.match_included(options.include)
+        self._files = InputFiles(self._tree, options.each_file)
         _refuse_expanded_pattern(options)
-        _warn_about_inline_code(options)
-        self.items = list(map(self._tree.to_item, self._files)) if options.each is None else read_items(options.each)
+        self._requirements = _read_requirements(options, self._tree)
+        self._arguments = rewrite_arguments(options.arguments, options.outputs)
+        self.items = select_items(options, map(self._tree.to_item, self._files.names), scratch)
         members = client.members()["members"]
         labels = resolve_labels(members, options.on)
         machines = select_machines(members, labels, options.on)
@@ -55,13 +61,15 @@ class Submission:
         self._machine_count = len(machines)
         self._batch_reason = explain_batches(members, machines)
         _check_release(options, self._outdated)
-        if options.max_failures:
-            self.require_queue("--max-failures")
+        for option in _list_queue_options(options, self._files):
+            self.require_queue(option)
+        if self._files.outside and options.cron:
+            raise UserError("a schedule cannot have files outside the project", "copy them in, or use a volume")
         _warn_about_discarded_state(options)
-        self._secret_fields = _read_secrets(client, options.secret)
-        secrets = [text.partition("=")[0] for text in options.secret]
+        secrets, self._secret_fields = _read_secrets(client, options)
+        project = "" if options.no_cache else name_project(self._tree.root)
         self._builder = WorkflowBuilder(
-            self._build_invocation(), labels, secrets, options.name or "", _read_crons(options)
+            self._build_invocation(), labels, secrets, options.name or "", _read_crons(options), project
         )
 
     def require_queue(self, option: str) -> None:
@@ -72,21 +80,23 @@ class Submission:
 
     def _build_invocation(self) -> Invocation:
         options = self._options
-        env = read_environment(options.env, ())
+        env = read_environment(options.env, options.env_file)
         if "" in env:
             raise UserError("--env has no name", "use --env NAME=value")
         return Invocation(
-            arguments=options.arguments,
+            arguments=self._arguments,
             directory=self._tree.to_name("."),
             env=env,
             setup=options.setup or "",
-            outputs=options.outputs,
+            outputs=tuple(map(name_output, options.outputs)),
             retries=options.retries,
             timeout_s=options.timeout,
             rate=options.rate or 0.0,
-            has_input_files=bool(self._files) and not options.cron,
+            has_input_files=bool(self._files.names) and not options.cron,
             state="" if self._outdated else options.state or "",
-            has_stdin=options.stdin,
+            has_stdin=options.stdin or options.each_chunk is not None,
+            has_rows=options.has_rows,
+            has_requirements=self._requirements is not None,
         )
 
     def upload(self) -> dict[str, Any]:
@@ -111,7 +121,6 @@ class Submission:
 
     def _upload_list(self) -> str:
         """Return the workflow."""
-        from coterie.features.exec.lists.inputs import InputPacker, measure_inputs
         from coterie.features.exec.lists.submission import Fleet, build_plan, build_workflow, upload_list
         from coterie.features.items.plan import Item
 
@@ -119,25 +128,46 @@ class Submission:
         fleet = Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._builder.labels)))
         plan = build_plan(self._options, len(self.items), fleet)
         text = build_workflow(self._builder, plan, fleet)
-        has_inputs = self._builder.invocation.has_input_files
-        packer = InputPacker(uploads, measure_inputs(self._tree, self._files)) if has_inputs else None
+        packer = self._create_packer()
         in_tree = self._pack_source()
-        items = packer.pack(self._files, in_tree) if packer else map(Item, self.items)
+        items: Iterable[Item] = map(Item, self.items)
+        if packer is not None:
+            chunks = self.items
+            items = (
+                packer.pack_chunks(chunks) if isinstance(chunks, Chunks) else packer.pack_files(self._files, in_tree)
+            )
         upload_list(uploads, plan, items, packer, is_scheduled=bool(self._options.cron))
         return text
+
+    def _create_packer(self) -> "InputPacker | None":
+        if not self._options.each_chunk and not self._builder.invocation.has_input_files:
+            return None
+        from coterie.features.exec.lists.inputs import InputPacker, measure_chunks, measure_inputs  # slow to import
+
+        total = measure_chunks(self.items) if isinstance(self.items, Chunks) else measure_inputs(self._files)
+        return InputPacker(self._uploads, total)
 
     def _upload_batches(self) -> str:
         """Return the workflow."""
         from coterie.features.exec.batches.submission import upload_batches
 
         self._pack_source()
-        return upload_batches(self._uploads, self._builder, self._options, list(self.items), self._files, self._slots)
+        items = list(self.items)
+        return upload_batches(self._uploads, self._builder, self._options, items, self._files.names, self._slots)
 
     def _pack_source(self) -> set[str]:
         """Return the files of items that are in the source tree although they could travel separately."""
-        if self._options.cron:
-            return self._tree.pack_source(self._uploads.source, [*self._included, *self._files], ())
-        return self._tree.pack_source(self._uploads.source, self._included, self._files)
+        options = self._options
+        added = [*self._included, *self._files.inside] if options.cron else self._included
+        removed = [] if options.cron else list(self._files.inside)
+        if options.each_chunk and self._tree.contains(str(options.each_chunk)):
+            removed.append(self._tree.to_name(str(options.each_chunk)))
+        in_tree = self._tree.pack_source(self._uploads.source, added, removed, self._uploads.blob_bytes_max)
+        self._files.require_free_names(self._tree.packed, self._tree.omitted)
+        warn_about_missing_files(options, self._tree)
+        if self._requirements is not None:
+            append_to_source(self._uploads.source, [(REQUIREMENTS_FILE, "\n".join(self._requirements).encode())])
+        return in_tree
 
     def _upload_seed(self) -> str:
         """Return the workflow."""
@@ -171,6 +201,8 @@ def _check_release(options: Options, outdated: str) -> None:
     problem = f"the machines that can run this now have a release before 0.7.0: {outdated}"
     if options.stdin:
         raise UserError(f"--stdin cannot be used, because {problem}", "upgrade one of them, or put the input in a file")
+    if options.requirements:
+        raise UserError(f"--requirements cannot be used, because {problem}", "upgrade one of them, or use --setup")
     if options.state:
         print_message(f"warning: {problem}")
         print_message("a stop loses the command's earlier output, and what it saves at shutdown; upgrade one of them")
@@ -202,14 +234,27 @@ def _refuse_expanded_pattern(options: Options) -> None:
         raise UserError(f"{program} is not a program", "quote the pattern: --each-file 'scans/*.png'")
 
 
-def _warn_about_inline_code(options: Options) -> None:
-    """Only a shell's script is refused, because these options mean other things to other programs."""
-    for option, value in pairwise(options.arguments if options.has_items else ()):
-        if option in ("-c", "-e") and PLACEHOLDER.search(value) and not PLACEHOLDER.fullmatch(value):
-            print_message(
-                f"warning: each item replaces the placeholder in the value of {option}; "
-                "if that is code, pass the item as a separate argument"
-            )
+def _list_queue_options(options: Options, files: InputFiles) -> list[str]:
+    """Return what the batches of release 0.6.0 cannot do."""
+    placeholders = Template(options.arguments, ItemKind.LINE).list_placeholders() if options.has_items else []
+    uses = {
+        "--max-failures": options.max_failures,
+        "--each-row": options.each_row,
+        "--each-chunk": options.each_chunk,
+        "a second --each": len(options.each) > 1,
+        "--each-file outside the project": files.outside,
+        "--requirements": options.requirements and options.has_items,
+        **{f"{{{content}}}": content in ("#", "//") for _, content in placeholders},
+    }
+    return [name for name, is_used in uses.items() if is_used]
+
+
+def _read_requirements(options: Options, tree: LocalTree) -> list[str] | None:
+    if options.requirements is None:
+        return None
+    from coterie.client.requirements import read_requirements
+
+    return read_requirements(options.requirements, tree.root, Path.cwd())
 
 
 def _seed_named_state(client: Client, name: str, seed: Path | None) -> None:
@@ -235,16 +280,19 @@ def _read_crons(options: Options) -> Sequence[str]:
     return parse_schedule({"cron": options.cron}).crons
 
 
-def _read_secrets(client: Client, texts: Sequence[str]) -> dict[str, object]:
-    """Return the request's fields. A secret that is stored needs no value."""
-    if not texts:
-        return {}
+def _read_secrets(client: Client, options: Options) -> tuple[list[str], dict[str, object]]:
+    """Return the names of the variables, and the request's fields. A secret that is stored needs no value."""
+    if not options.secret and not options.secret_file:
+        return [], {}
     from coterie.actions.source.git.repository_names import find_repository_names
     from coterie.cli.cluster.secrets import filter_by_repository
-    from coterie.cli.workflow.secret_options import read_value_options
+    from coterie.cli.workflow.secret_options import read_dotenv, read_value_options
 
     repositories = find_repository_names(Path.cwd())
     entries = filter_by_repository(client.list_values("secret")["values"], repositories)
     stored = {entry["name"] for entry in entries if not entry["environment"]}
-    supplied = [text for text in texts if text in os.environ or text.upper() not in stored]
-    return {"secrets": dict(read_value_options(supplied, (), (), ()).secrets), "repositories": repositories}
+    supplied = [text for text in options.secret if text in os.environ or text.upper() not in stored]
+    values = read_value_options(supplied, options.secret_file, (), ()).secrets
+    names = [name for path in options.secret_file for name in read_dotenv(path)]
+    names += (text.partition("=")[0] for text in options.secret)
+    return list(dict.fromkeys(names)), {"secrets": dict(values), "repositories": repositories}

@@ -1,13 +1,20 @@
 """The files that a submission has sent, and the temporary ones from which it sends them."""
 
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from coterie.client.calls.client import Client
+from coterie.client.calls.connection import OptionalRoute
 from coterie.features.exec.tree import LocalTree
+from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
+
+if TYPE_CHECKING:
+    from coterie.features.exec.documents import ExecLimitsDocument
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Uploads:
     client: Client
     tree: LocalTree
@@ -22,6 +29,13 @@ class Uploads:
     @property
     def archive(self) -> Path:
         return self.scratch / "input.zip"
+
+    @cached_property
+    def blob_bytes_max(self) -> int:
+        with OptionalRoute():
+            limits: ExecLimitsDocument = self.client.get("/v1/exec/limits")
+            return limits["blob_bytes_max"]
+        return DEFAULT_BLOB_BYTES_MAX
 
     def add_artifact(self, name: str, path: Path) -> None:
         self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]

@@ -14,7 +14,7 @@ from coterie.engine.distributed.batch_jobs import (
 )
 from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, WARNINGS_OUTPUT, Invocation
 from coterie.features.exec.options import is_within
-from coterie.formats.generated_steps import RUN_MODULE
+from coterie.formats.generated_steps import PROJECT_VARIABLE, RUN_MODULE
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import (
@@ -42,6 +42,8 @@ class WorkflowBuilder:
     secrets: Sequence[str]
     name: str
     crons: Sequence[str]
+    project: str = ""
+    """Empty if the jobs get no lasting `~/.cache`."""
 
     def build_single(self, state: str, has_seed: bool) -> str:
         """`state` is relative to the source tree. The invocation has it too, unless it is for machines of 0.6.0."""
@@ -92,6 +94,7 @@ class WorkflowBuilder:
         return {
             "runs-on": labels,
             "timeout-minutes": JOB_MINUTES,
+            "env": {PROJECT_VARIABLE: self.project},
             "outputs": {name: "${{ steps.step.outputs." + name + " }}" for name in (*outputs, "problem")},
             "steps": steps,
         }

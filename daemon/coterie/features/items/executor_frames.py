@@ -9,8 +9,8 @@ from typing import Final
 
 SOCKET_VARIABLE: Final = "COTERIE_PILOT_SOCKET"
 SETTINGS_VARIABLE: Final = "COTERIE_PILOT"
-"""A JSON object with the `exchange` directory, the `part_bytes` of archives, the `memory` limit of a try, and whether
-the pilot `is_serial`."""
+"""A JSON object with the `exchange` directory, the `part_bytes` of archives, the `memory` limit of a try, whether
+the pilot `is_serial`, and among how many `items_at_once` the job's CPUs are divided."""
 INLINE_BYTES_MAX: Final = 1024**2
 INLINE_FILES_MAX: Final = 100
 """A larger output travels as an archive."""

@@ -52,8 +52,15 @@ def install(host: FeatureHost) -> None:
         return partial(dispatchers.run, task) if _find_list(node, task.run, task.task) else None
 
     async def run_pilot(call: ActionCall, job: RunningJob) -> None:
-        memory = host.jobs.settings.job_limits.memory
-        await run_pilot_step(pilots, memory=memory, part_bytes=host.settings.blob_bytes_max, call=call, job=job)
+        settings = host.jobs.settings
+        await run_pilot_step(
+            pilots,
+            memory=settings.job_limits.memory,
+            slots=settings.jobs_max,
+            part_bytes=host.settings.blob_bytes_max,
+            call=call,
+            job=job,
+        )
 
     async def list_artifacts(run: Run) -> list[Artifact]:
         tasks = [spec.id for spec in run.specs.values() if is_dispatcher(spec)]

@@ -1,13 +1,11 @@
 """Items stay data, and files stay in the directories that the user has named."""
 
 import io
-import shlex
 from zipfile import ZipFile
 
 import pytest
 
 from coterie.features.exec import items, options
-from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.records import Destination
 from coterie_protocols.errors import UserError
@@ -22,7 +20,8 @@ def test_lists_give_the_same_items_however_they_were_saved(tmp_path, encoding: s
 
 
 @pytest.mark.parametrize(
-    ("content", "cause"), [(b"a\ncaf\xe9", "line 2"), (b"a\0", "NUL"), (b"a\nb\nc", "more than 2")]
+    ("content", "cause"),
+    [(b"a\ncaf\xe9", "line 2"), (b"a\0\n\0", "NUL"), (b"a\nb\0c\n", "NUL"), (b"a\nb\nc", "more than 2")],
 )
 def test_a_bad_list_is_refused(tmp_path, monkeypatch, content: bytes, cause: str) -> None:
     monkeypatch.setattr(items, "ITEMS_MAX", 2)
@@ -31,27 +30,7 @@ def test_a_bad_list_is_refused(tmp_path, monkeypatch, content: bytes, cause: str
         items.read_items(tmp_path / "list")
 
 
-def test_placeholders_are_filled_once() -> None:
-    assert Invocation(["x", "{}", "{.}", "o/{/}", "{/.}"]).fill("a.b/{}.tar.gz")[1:] == [
-        "a.b/{}.tar.gz",
-        "a.b/{}.tar",
-        "o/{}.tar.gz",
-        "{}.tar",
-    ]
-    assert Invocation(["x", "{.}"]).fill("a.b/c") == ["x", "a.b/c"]
-    assert Invocation(["x"]).fill("\\1") == ["x", "\\1"]
-
-
-@pytest.mark.parametrize(
-    "command",
-    ["sh -c 'echo {}'", "env A=b /bin/bash -euo pipefail -c 'cat {/}'", "sh -c", "sh -ec 'echo $1' {}", "'wc {}'"],
-)
-def test_an_item_never_becomes_a_script(command: str) -> None:
-    with pytest.raises(UserError):
-        options._require_items_as_data(shlex.split(command))
-
-
-@pytest.mark.parametrize("text", ["", ".", "..", "/etc", "a/../..", ".git/hooks", "link", "link/a"])
+@pytest.mark.parametrize("text", ["", ".", "..", "/", "/etc/passwd", "a/../..", ".git/hooks", "link", "link/a"])
 def test_an_output_is_a_real_subdirectory(tmp_path, monkeypatch, text: str) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "link").symlink_to(tmp_path.parent)
@@ -78,7 +57,7 @@ def test_nothing_is_written_elsewhere(tmp_path, name: str) -> None:
     (tmp_path / "out" / "up").symlink_to(tmp_path)
     (tmp_path / "out" / "link").symlink_to(tmp_path / "x")
     files = deliver(tmp_path, {name.format(top=tmp_path): "text"}, force=True)
-    assert files.problems or files.unnamed
+    assert files.notes.problems or files.notes.unnamed
     assert [path.name for path in tmp_path.iterdir()] == ["out"]
     assert all(path.is_symlink() for path in (tmp_path / "out").iterdir())
 
@@ -89,7 +68,7 @@ def test_only_a_local_change_needs_force(tmp_path) -> None:
     deliver(tmp_path, {"out/a": "second"})
     assert file.read_text() == "second"
     file.write_text("mine")
-    assert deliver(tmp_path, {"out/a": "third"}).changed == ["out/a"]
+    assert deliver(tmp_path, {"out/a": "third"}).notes.changed == ["out/a"]
     assert file.read_text() == "mine"
     deliver(tmp_path, {"out/a": "third"}, force=True)
     assert file.read_text() == "third"
@@ -97,5 +76,5 @@ def test_only_a_local_change_needs_force(tmp_path) -> None:
 
 def test_batches_that_disagree_both_keep_their_files(tmp_path) -> None:
     files = deliver(tmp_path, {"out/a": "x"}, {"out/a": "x"}, {"out/a": "y"})
-    assert len(files.problems) == 1
+    assert len(files.notes.problems) == 1
     assert {path.name: path.read_text() for path in (tmp_path / "out").iterdir()} == {"a": "x", "a.batch-002": "y"}

@@ -42,7 +42,7 @@ def read_tree(top: Path) -> dict[str, str]:
 def test_a_read_only_directory_is_delivered_twice(tmp_path) -> None:
     for text in ("first", "second"):
         files = deliver(tmp_path, [directory("out/d", 0o555), directory("out/d/e"), file("out/d/a", text, 0o4400)])
-        assert not files.problems
+        assert not files.notes.problems
         assert read_tree(tmp_path) == {"out/d/a": text}
         for name, mode in (("d", 0o555), ("d/e", 0o755), ("d/a", 0o400)):
             status = (tmp_path / "out" / name).stat()
@@ -61,7 +61,7 @@ def test_unchanged_content_gets_its_new_time_but_a_hard_link_does_not(tmp_path) 
     deliver(tmp_path, [file("out/a", "x"), file("out/b", "x")])
     os.link(tmp_path / "out" / "b", tmp_path / "backup")
     files = deliver(tmp_path, [file(name, "x", mtime_ns=2 * TIME_NS) for name in ("out/a", "out/b")])
-    assert not files.replaced
+    assert not files.notes.replaced
     assert {path.stat().st_mtime_ns for path in (tmp_path / "out").iterdir()} == {2 * TIME_NS}
     assert (tmp_path / "backup").stat().st_mtime_ns == TIME_NS
 
@@ -69,13 +69,13 @@ def test_unchanged_content_gets_its_new_time_but_a_hard_link_does_not(tmp_path) 
 def test_a_directory_in_conflict_with_a_file_is_kept_whole(tmp_path) -> None:
     second = [directory("out/a"), file("out/a/x", "2"), file("out/a/y", "2")]
     files = deliver(tmp_path, [file("out/a", "1")], second)
-    assert len(files.problems) == 1
+    assert len(files.notes.problems) == 1
     assert read_tree(tmp_path) == {"out/a": "1", "out/a.batch-002/x": "2", "out/a.batch-002/y": "2"}
 
 
 def test_a_file_in_conflict_with_a_directory_is_kept(tmp_path) -> None:
     files = deliver(tmp_path, [file("out/a/x", "1")], [file("out/a", "2")])
-    assert "both wrote out/a;" in files.problems[0]
+    assert "both wrote out/a;" in files.notes.problems[0]
     assert read_tree(tmp_path) == {"out/a/x": "1", "out/a.batch-002": "2"}
 
 
@@ -83,8 +83,8 @@ def test_a_local_edit_hides_no_conflict(tmp_path) -> None:
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "a").write_text("mine")
     files = deliver(tmp_path, [file("out/a", "1")], [file("out/a", "2")])
-    assert files.changed == ["out/a"]
-    assert "both wrote out/a;" in files.problems[0]
+    assert files.notes.changed == ["out/a"]
+    assert "both wrote out/a;" in files.notes.problems[0]
     assert read_tree(tmp_path) == {"out/a": "mine", "out/a.batch-002": "2"}
 
 
@@ -111,15 +111,15 @@ def test_a_killed_client_leaves_no_draft_no_old_journal_and_no_local_change(tmp_
     deliver(tmp_path, [file("out/db", "first"), file("out/db-wal", "journal")])
     assert subprocess.call([sys.executable, "-c", KILLED_CLIENT, tmp_path, moment]) == -signal.SIGKILL
     files = deliver(tmp_path, [file("out/db", text)])
-    assert not files.changed
-    assert read_tree(tmp_path) == {"out/db": text, files.stale_journals[0]: "journal"}
+    assert not files.notes.changed
+    assert read_tree(tmp_path) == {"out/db": text, files.notes.stale_journals[0]: "journal"}
 
 
 def test_the_record_of_0_6_still_counts(tmp_path) -> None:
     (tmp_path / "out").mkdir()
     (tmp_path / "out" / "a").write_text("old")
     write_record(f"files {tmp_path}", {"out/a": hashlib.sha256(b"old").hexdigest(), "out/deleted": "0"})
-    assert deliver(tmp_path, [file("out/a", "new")]).replaced == ["out/a"]
+    assert deliver(tmp_path, [file("out/a", "new")]).notes.replaced == ["out/a"]
     assert list(read_deliveries(tmp_path)) == ["out/a"]
 
 
@@ -128,18 +128,18 @@ def test_a_damaged_record_only_requires_force(tmp_path) -> None:
     record = locate_record(f"files {tmp_path}")
     [database] = record.parent.glob(f"{record.stem}.*")
     database.write_bytes(b"damaged" * 1000)
-    assert deliver(tmp_path, [file("out/a", "second")]).changed == ["out/a"]
+    assert deliver(tmp_path, [file("out/a", "second")]).notes.changed == ["out/a"]
 
 
 def test_only_the_first_names_are_kept_in_memory(tmp_path) -> None:
     files = deliver(tmp_path, [file(f"other/{number}", "") for number in range(NOTES_KEPT_MAX + 5)])
-    assert len(files.unnamed) == NOTES_KEPT_MAX
-    assert files.unnamed.total == NOTES_KEPT_MAX + 5
+    assert len(files.notes.unnamed) == NOTES_KEPT_MAX
+    assert files.notes.unnamed.total == NOTES_KEPT_MAX + 5
 
 
 def test_a_conflict_about_the_output_directory_writes_nothing_beside_it(tmp_path) -> None:
     files = deliver(tmp_path, [file("out", "1")], [file("out/a", "2")], [file("out", "3")])
-    assert len(files.problems) == 2
+    assert len(files.notes.problems) == 2
     assert [path.name for path in tmp_path.glob("out*")] == ["out"]
     assert read_tree(tmp_path) == {"out/a": "2"}
 
@@ -148,5 +148,5 @@ def test_a_conflict_about_the_output_directory_writes_nothing_beside_it(tmp_path
 def test_a_change_that_is_only_in_the_write_ahead_log_is_a_local_change(tmp_path, log: str, is_changed: bool) -> None:
     deliver(tmp_path, [file("out/db", "first")])
     (tmp_path / "out" / "db-wal").write_text(log)
-    assert bool(deliver(tmp_path, [file("out/db", "second")]).changed) == is_changed
+    assert bool(deliver(tmp_path, [file("out/db", "second")]).notes.changed) == is_changed
     assert (tmp_path / "out" / "db").read_text() == ("first" if is_changed else "second")

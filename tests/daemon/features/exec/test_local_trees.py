@@ -55,7 +55,7 @@ def pack(tmp_path: Path, tree: LocalTree, *include: str) -> set[str]:
 def test_a_delivery_keeps_an_uncommitted_edit(clone, command: tuple[str, ...]) -> None:
     clone.write({"out/a": "my change\n", ".gitattributes": "a filter=strip"})
     clone.git(*command)
-    assert deliver("out/a").changed == ["out/a"]
+    assert deliver("out/a").notes.changed == ["out/a"]
     assert Path("out/a").read_text() == "my change\n"
 
 
@@ -64,7 +64,7 @@ def test_a_delivery_replaces_a_committed_file(clone, end: str) -> None:
     clone.commit({".gitattributes": f"a eol={end}"})
     Path("out/a").unlink()
     clone.git("checkout", "out/a")
-    assert deliver("out/a").replaced == ["out/a"]
+    assert deliver("out/a").notes.replaced == ["out/a"]
 
 
 @pytest.mark.parametrize("directory", ["disk/user", "homes/user", "disk", "."])
@@ -97,7 +97,9 @@ def test_private_files_stay_behind_at_any_depth(clone, tmp_path, monkeypatch, di
 def test_a_file_of_secrets_travels_only_if_it_is_named(clone, tmp_path) -> None:
     clone.write({"out/.env": "private"})
     assert "out/.env" not in pack(tmp_path, LocalTree([]), "out")
-    assert "out/.env" in pack(tmp_path, LocalTree([]), "out/.env")
+    with pytest.raises(UserError, match="unmasked") as raised:
+        LocalTree([]).match_included(["out/.env"])
+    assert "--secret-file out/.env" in raised.value.hint
 
 
 def test_an_output_that_hides_sources_is_reported(clone, tmp_path, capsys) -> None:

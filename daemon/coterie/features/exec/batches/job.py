@@ -29,6 +29,7 @@ from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.files import extract_inputs
 from coterie.features.exec.job.launcher import Exit, Launcher
 from coterie.features.exec.job.running_command import CHECK_INTERVAL_S
+from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.formats.file_archive import FILES_DIR
 from coterie.formats.map_progress import BatchProgress
 from coterie.formats.retry_delays import compute_retry_delay
@@ -106,11 +107,12 @@ class _ItemRunner:
 
     async def _try(self, item: str, scratch: IO[bytes]) -> Exit:
         invocation = self.launcher.invocation
+        arguments = Template(invocation.arguments, ItemKind.BATCHED_LINE).fill(item, 0).arguments
         failures = 0
         while True:
             if invocation.rate:
                 await self.batch.pacer.wait(StepSpec(STEP, "shell", rate=invocation.rate))
-            ended = await anyio.to_thread.run_sync(self.launcher.run, invocation.fill(item), FileCapture(scratch))
+            ended = await anyio.to_thread.run_sync(self.launcher.run, arguments, FileCapture(scratch))
             failures += 1
             if not ended.code or failures > invocation.retries:
                 return ended

@@ -25,7 +25,8 @@ def upload_batches(
     division = _divide(len(items), slots, options)
     text = _build_workflow(builder, division)
     if options.cron:
-        append_to_source(uploads.source, SCHEDULED_ITEMS_DIR, encode_items(items, division))
+        members = ((f"{SCHEDULED_ITEMS_DIR}/{name}", content) for name, content in encode_items(items, division))
+        append_to_source(uploads.source, members)
         return text
     with open_zip(uploads.archive) as archive:
         for name, content in encode_items(items, division):

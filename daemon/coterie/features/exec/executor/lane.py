@@ -1,6 +1,7 @@
 """Runs the leases of one lane, one try after the other."""
 
 import os
+import tempfile
 import threading
 import time
 import traceback
@@ -12,10 +13,11 @@ from typing import Any, Final
 from coterie.features.exec.executor.connection import Connection, PilotGone
 from coterie.features.exec.executor.memory import POLL_INTERVAL_S, MemoryWatch
 from coterie.features.exec.executor.results import Results
-from coterie.features.exec.executor.trees import Tree, Trees
+from coterie.features.exec.executor.trees import Tree, Trees, decompress
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import KILLED, Exit, Launcher, Surroundings
+from coterie.features.exec.placeholders import Template
 from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecutor
 from coterie.features.items.ledger.leases import Step
 from coterie.features.items.plan import Item
@@ -39,6 +41,7 @@ _STRAYED: Final = (
 @dataclass(frozen=True, slots=True)
 class Shared:
     launcher: Launcher
+    template: Template
     trees: Trees
     memory: MemoryWatch
     exchange: Path
@@ -72,6 +75,7 @@ class Lane:
         """A group's files stay in it between leases."""
         self._connection = connection
         self._results = Results(connection, shared.exchange, shared.part_bytes, shared.temporary)
+        self._stdin_dir = Path(tempfile.mkdtemp(dir=shared.temporary, prefix=".coterie-stdin-"))
         self._topics: set[str] = set()
         self.busy = threading.Lock()
 
@@ -110,7 +114,9 @@ class Lane:
         for attempt, item in tries:
             if not lease.is_over and not self._run_try(tree, lease, attempt, item):
                 return
-            if tree.remove_input(item.text):
+            if self._launcher.invocation.has_stdin:
+                self._locate_stdin(attempt["position"]).unlink(missing_ok=True)
+            elif tree.remove_input(item.text):
                 self._warn("input", _LOST_INPUT.format(escape_name(item.text)))
         for used in dict.fromkeys((tree, trees.checkout)):
             for warning in used.list_warnings(is_last_chance=lease.request["is_near_end"]):
@@ -126,11 +132,17 @@ class Lane:
             return
         chunks = self._iter_input(sum(piece.size for piece in item.file.pieces or ()))
         try:
-            tree.place_input(item.text, item.file, chunks)
+            if self._launcher.invocation.has_stdin:
+                decompress(chunks, self._locate_stdin(position))
+            else:
+                tree.place_input(item.text, item.file, chunks)
         except OSError as error:
             lease.problems[position] = f"cannot write its input file: {error.strerror}"
             for _ in chunks:  # the frames of the next item follow
                 pass
+
+    def _locate_stdin(self, position: int) -> Path:
+        return self._stdin_dir / str(position) if self._launcher.invocation.has_stdin else Path(os.devnull)
 
     def _iter_input(self, size: int) -> Iterator[bytes]:
         while size > 0:
@@ -196,10 +208,11 @@ class Lane:
             memory = self._shared.memory
             return f"it exceeded {memory.describe()}" if memory.is_exceeded(leader) else ""
 
-        invocation = self._launcher.invocation
+        filled = self._shared.template.fill(item.text, position)
+        tree.create_parents(filled.varying)
         surroundings = Surroundings(tree.top, find_excess)
         capture = FileCapture(self._results.stdout, offset)
-        return self._launcher.run(invocation.fill(item.text), capture, surroundings=surroundings)
+        return self._launcher.run(filled.arguments, capture, self._locate_stdin(position), surroundings)
 
     def _describe_error(self, ended: Exit) -> str:
         if not ended.code:

@@ -161,6 +161,15 @@ class Tree:
         for name in self._trees.output_directories:
             (self.directory / name).mkdir(parents=True, exist_ok=True)
 
+    def create_parents(self, arguments: Iterable[str]) -> None:
+        """Create the directory of each argument that is a path below an output directory, also after an `=`."""
+        for argument in arguments if self._outputs else ():
+            for path in (argument, argument.partition("=")[2]):
+                parent = Path(os.path.normpath(self.directory / os.path.dirname(path)))
+                if any(map(parent.is_relative_to, self._outputs)):
+                    with suppress(OSError):  # the command reports it, if the argument is a path at all
+                        parent.mkdir(parents=True, exist_ok=True)
+
     def scan_outputs(self) -> Scan:
         return scan_outputs(self.directory, self._trees.invocation.outputs)
 
@@ -179,7 +188,7 @@ class Tree:
         else:
             path.parent.mkdir(parents=True, exist_ok=True)
             path.unlink(missing_ok=True)  # it could be a link to another tree's file
-            _decompress(chunks, path)
+            decompress(chunks, path)
             if twin := self._find_twin(item):
                 twin.unlink(missing_ok=True)
                 twin.symlink_to(path)
@@ -215,7 +224,7 @@ class Tree:
             return warnings
 
 
-def _decompress(chunks: Iterable[bytes], path: Path) -> None:
+def decompress(chunks: Iterable[bytes], path: Path) -> None:
     from zstandard import ZstdDecompressor  # slow to import
 
     with ZstdDecompressor().stream_writer(path.open("xb")) as content:

@@ -86,6 +86,10 @@ class Launcher:
         self.is_stopping = True
 
     def set_up(self) -> None:
+        if self.invocation.has_requirements:
+            from coterie.features.exec.job.environment import enter_environment  # slow to import
+
+            enter_environment(self._top, self.directory)
         setup = self.invocation.setup
         if setup and (code := subprocess.call(["sh", "-c", setup], cwd=self.directory, stderr=subprocess.STDOUT)):
             raise UserError(f"the --setup command failed with exit code {code}")

@@ -1,6 +1,5 @@
 """Delivers the results of a list as they are committed."""
 
-import os
 import signal
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -15,6 +14,7 @@ from coterie.client.calls.client import Client
 from coterie.client.calls.connection import quote_segment
 from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import STEP
+from coterie.features.exec.items import encode_list
 from coterie.features.exec.lists.order import ResultOrder
 from coterie.features.exec.lists.report import FailureReport
 from coterie.features.exec.lists.writer import FETCH_S_MAX, ResultWriter
@@ -164,20 +164,22 @@ class ListDelivery:
 
     def report_files(self, run: "RunDocument") -> bool:
         self._files.close()
-        return report_files(self._files, run)
+        return report_files(self._files.notes, run)
 
     def _list_unsuccessful(self, *, is_complete: bool) -> None:
         """Write the file of `--failed`, and the JSON records of the items that have no result."""
         options = self._options
         if options.failed_file is None and not options.as_json:
             return
-        with open(options.failed_file or os.devnull, "wb") as file:
-            for position, item in enumerate(() if is_complete else self._iter_items()):
-                has_result = self._order is not None and self._order.has_passed(position)
-                if not has_result or self._failures.has(position):
-                    file.write(os.fsencode(item) + b"\n")
-                if not has_result and options.as_json:
-                    self._writer.write_unfinished(position, item)
+        unsuccessful: list[str] = []
+        for position, item in enumerate(() if is_complete else self._iter_items()):
+            has_result = self._order is not None and self._order.has_passed(position)
+            if options.failed_file is not None and (not has_result or self._failures.has(position)):
+                unsuccessful.append(item)
+            if not has_result and options.as_json:
+                self._writer.write_unfinished(position, item)
+        if options.failed_file is not None:
+            options.failed_file.write_bytes(encode_list(unsuccessful))
 
     def _iter_items(self) -> Iterator[str]:
         with ZipFile(self._delivery.download(name_list(STEP))) as archive, archive.open(ITEMS_MEMBER) as lines:

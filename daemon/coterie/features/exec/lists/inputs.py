@@ -1,28 +1,27 @@
-"""Sends the files of `--each-file` in packs. A large file is cut into pieces, and a pilot fetches what it needs.
+"""Sends the files of `--each-file`, or the chunks of `--each-chunk`, in packs.
 
-Each file is one Zstandard frame, because compressing a byte takes less CPU time than sending it. A pack is a zip file
-with one uncompressed member, so that a piece is a range of its blob.
+A large file is cut into pieces, and a pilot fetches what it needs. Each file is one Zstandard frame, because
+compressing a byte takes less CPU time than sending it. A pack is a zip file with one uncompressed member, so that a
+piece is a range of its blob.
 """
 
 import os
 import stat
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack
 from math import ceil
-from typing import IO, TYPE_CHECKING, Final
+from typing import IO, Final
 from zipfile import ZipFile
 
 from zstandard import ZstdCompressor
 
-from coterie.features.exec.tree import LocalTree
+from coterie.features.exec.lists.chunks import Chunks
+from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.exec.uploads import Uploads
 from coterie.features.items.plan import InputFile, Item, Piece, name_pack
-from coterie.formats.file_archive import CHUNK_BYTES, FileEntry
+from coterie.formats.file_archive import read_range
 from coterie.formats.humanize import format_binary_size
 from coterie_protocols.errors import UserError
-
-if TYPE_CHECKING:
-    from coterie.features.exec.documents import ExecLimitsDocument
 
 PACKS_MAX: Final = 290
 """A run can start with 300 artifacts."""
@@ -35,26 +34,28 @@ _FRAME_OVERHEAD_BYTES: Final = 32
 """A large file that cannot be compressed grows by more, but by less than the spare artifacts allow."""
 
 
-def measure_inputs(tree: LocalTree, names: Sequence[str]) -> int:
+def measure_inputs(files: InputFiles) -> int:
     """Return the total size if nothing can be compressed. Raise UserError or OSError if a file could not be sent."""
     total = 0
-    for name in names:
-        path = f"{tree.root}/{name}"
+    for path in map(files.locate, files.names):
         total += os.stat(path).st_size + _FRAME_OVERHEAD_BYTES
         if not os.access(path, os.R_OK):
-            raise UserError(f"cannot read {tree.to_item(name)}", "change its mode, or the pattern of --each-file")
+            raise UserError(f"cannot read {os.path.relpath(path)}", "change its mode, or the pattern of --each-file")
     return total
 
 
+def measure_chunks(chunks: Chunks) -> int:
+    return chunks.total_bytes + len(chunks) * _FRAME_OVERHEAD_BYTES
+
+
 class InputPacker:
-    """The constructor checks that `total` bytes can travel. It and `pack` raise UserError or OSError."""
+    """The constructor checks that `total` bytes can travel. It and the methods raise UserError or OSError."""
 
     def __init__(self, uploads: Uploads, total: int) -> None:
-        limits: ExecLimitsDocument = uploads.client.get("/v1/exec/limits")
-        capacity = limits["blob_bytes_max"] - _ZIP_OVERHEAD_BYTES
+        capacity = uploads.blob_bytes_max - _ZIP_OVERHEAD_BYTES
         if total > PACKS_MAX * capacity:
             raise UserError(
-                f"the files of --each-file exceed {format_binary_size(PACKS_MAX * capacity)}",
+                f"the items' files exceed {format_binary_size(PACKS_MAX * capacity)}",
                 "divide them among several runs, use a volume, or increase blob_bytes_max on every machine",
             )
         self._uploads = uploads
@@ -70,39 +71,48 @@ class InputPacker:
         self.starts: list[int] = []
         """The first item of each pack."""
 
-    def pack(self, names: Sequence[str], in_tree: Collection[str]) -> Iterator[Item]:
+    def pack_files(self, files: InputFiles, in_tree: Collection[str]) -> Iterator[Item]:
         """Yield the items. Of the files that are `in_tree`, only the modes and the times travel."""
-        tree = self._uploads.tree
         with self._open:
-            for position, name in enumerate(names):
-                with open(f"{tree.root}/{name}", "rb", buffering=0) as file:
-                    entry = FileEntry.from_status(name, os.fstat(file.fileno()))
-                    pieces = None if name in in_tree else tuple(self._add(position, file, entry))
-                yield Item(tree.to_item(name), InputFile(stat.S_IMODE(entry.mode), entry.mtime_ns, pieces))
-                if self._size >= self._bytes_min:
-                    self._end_pack()
+            for position, name in enumerate(files.names):
+                item = self._uploads.tree.to_item(name)
+                with open(files.locate(name), "rb", buffering=0) as file:
+                    status = os.fstat(file.fileno())
+                    pieces = None if name in in_tree else self._add(position, read_range(file, 0, status.st_size))
+                    _require_unchanged(item, status, os.fstat(file.fileno()))
+                yield Item(item, InputFile(stat.S_IMODE(status.st_mode), status.st_mtime_ns, pieces))
             self._end_pack()
 
-    def _add(self, position: int, file: IO[bytes], entry: FileEntry) -> Iterator[Piece]:
+    def pack_chunks(self, chunks: Chunks) -> Iterator[Item]:
+        with self._open, chunks.path.open("rb") as file:
+            for position, item in enumerate(chunks):
+                yield Item(item, InputFile(0, 0, self._add(position, chunks.iter_content(file, position))))
+            _require_unchanged(str(chunks.source), chunks.status, os.fstat(file.fileno()))
+            self._end_pack()
+
+    def _add(self, position: int, content: Iterable[bytes]) -> tuple[Piece, ...]:
+        pieces: list[Piece] = []
         offset = self._size
-        for chunk in self._compressor.read_to_iter(file, read_size=CHUNK_BYTES, write_size=CHUNK_BYTES):
+        for chunk in self._compress(content):
             remaining = memoryview(chunk)
             while remaining:
                 if self._size == self._bytes_max:
-                    yield self._describe_piece(offset)
+                    pieces.append(self._describe_piece(offset))
                     self._end_pack()
                     offset = 0
                 member = self._member or self._begin_pack(position)
                 written = member.write(remaining[: self._bytes_max - self._size])
                 self._size += written
                 remaining = remaining[written:]
-            if file.tell() > entry.size:  # the end of a growing file may never come
-                break
-        if file.tell() != entry.size:
-            raise UserError(
-                f"{entry.name} changed while it was read", "wait for the program that writes it, and try again"
-            )
-        yield self._describe_piece(offset)
+        pieces.append(self._describe_piece(offset))
+        if self._size >= self._bytes_min:
+            self._end_pack()
+        return tuple(pieces)
+
+    def _compress(self, content: Iterable[bytes]) -> Iterator[bytes]:
+        frame = self._compressor.compressobj()
+        yield from map(frame.compress, content)
+        yield frame.flush()
 
     def _describe_piece(self, offset: int) -> Piece:
         """Return the part of the open pack that begins at `offset` in its content."""
@@ -124,3 +134,8 @@ class InputPacker:
         self._member = None
         self._size = 0
         self._count += 1
+
+
+def _require_unchanged(name: str, before: os.stat_result, after: os.stat_result) -> None:
+    if (before.st_size, before.st_mtime_ns) != (after.st_size, after.st_mtime_ns):
+        raise UserError(f"{name} changed while it was read", "wait for the program that writes it, and try again")

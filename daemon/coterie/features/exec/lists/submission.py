@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from pathlib import PurePosixPath
 from typing import Final
 from zipfile import ZIP_DEFLATED, ZipFile
 
@@ -67,8 +66,7 @@ def upload_list(
         write_items(archive, items)
         write_plan(archive, replace(plan, pack_starts=tuple(packer.starts)) if packer else plan)
     if is_scheduled:
-        member = PurePosixPath(SCHEDULED_ARCHIVE)
-        append_to_source(uploads.source, str(member.parent), iter([(member.name, path.read_bytes())]))
+        append_to_source(uploads.source, [(SCHEDULED_ARCHIVE, path.read_bytes())])
     else:
         uploads.add_artifact(name_list(STEP), path)
 
@@ -80,7 +78,10 @@ def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet) -> str:
     dispatcher["runs-on"].append(DISPATCHER_LABEL)
     step = builder.build_command("executor")
     del step["run"]
-    inputs = {JOBS_INPUT: str(min(plan.jobs or plan.total, plan.total)), EXECUTOR_INPUT: JOB_MODULE}
+    inputs = {
+        JOBS_INPUT: str(min(plan.jobs or plan.reservations or plan.total, plan.total)),
+        EXECUTOR_INPUT: JOB_MODULE,
+    }
     pilots = builder.build_job([CHECKOUT, {**step, "uses": f"{PILOT_ACTION}@v1", "with": inputs}])
     pilots["runs-on"].append(PILOT_LABEL)
     pilots["continue-on-error"] = True

@@ -18,12 +18,13 @@ from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT
 from coterie_protocols.names import PILOT_ACTION
+from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.lists.jobs import find_dispatcher
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 
 
 async def run_pilot_step(
-    services: PilotServices, *, memory: int, part_bytes: int, call: ActionCall, job: RunningJob
+    services: PilotServices, *, memory: int, slots: int, part_bytes: int, call: ActionCall, job: RunningJob
 ) -> None:
     """`memory` is the limit of each try. Raise ActionFailed, or UserError to release the claim."""
     assignment = _find_assignment(services, call, job)
@@ -35,6 +36,7 @@ async def run_pilot_step(
             "part_bytes": part_bytes,
             "memory": memory,
             "is_serial": assignment.is_serial,
+            "items_at_once": _count_items_at_once(call, assignment, slots),
         }
         variables = {**call.variables, **call.env, SETTINGS_VARIABLE: json.dumps(settings)}
         command = JobCommand((sys.executable, "-P", "-m", module, "executor"), variables, call.source_dir)
@@ -60,6 +62,14 @@ def _find_assignment(services: PilotServices, call: ActionCall, job: RunningJob)
     account = None if owner == node.me else owner
     is_serial = call.inputs.get(JOBS_INPUT) == "1" or bool(services.serial_runs.get(run.id))
     return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher.id, account, is_serial)
+
+
+def _count_items_at_once(call: ActionCall, assignment: Assignment, slots: int) -> int:
+    """A job that reserves CPUs sees only those."""
+    jobs = call.inputs.get(JOBS_INPUT, "")
+    if assignment.is_serial or parse_request(assignment.run.specs[assignment.task].labels).millicpus:
+        return 1
+    return max(1, min(slots, int(jobs)) if jobs.isdecimal() else slots)
 
 
 async def _run_process(call: ActionCall, command: JobCommand, executor: SandboxedExecutor) -> None:

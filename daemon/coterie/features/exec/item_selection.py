@@ -1,0 +1,31 @@
+"""Reads the items that a command's options name, and checks its placeholders against them."""
+
+from collections.abc import Iterable
+from pathlib import Path
+
+from coterie.features.exec.items import Items, combine_items, name_columns, read_items, require_item_count
+from coterie.features.exec.lists.chunks import Chunks
+from coterie.features.exec.options import Options
+from coterie.features.exec.placeholders import ItemKind, Template
+from coterie.features.exec.template_checks import check_template
+
+
+def select_items(options: Options, files: Iterable[str], scratch: Path) -> Items:
+    """`files` are the items of `--each-file`. One command has no items. Raise UserError or OSError."""
+    arguments = options.arguments
+    if not options.has_items:
+        return ()
+    if options.each_chunk is not None:
+        check_template(Template(arguments, ItemKind.CHUNK))
+        return Chunks(options.each_chunk, options.chunk_size, scratch)
+    if options.each_row is not None:
+        from coterie.features.exec.lists.rows import read_rows
+
+        return read_rows(options.each_row, Template(arguments, ItemKind.ROW))
+    if options.has_rows:
+        check_template(Template(arguments, ItemKind.ROW), name_columns(len(options.each)))
+        return combine_items(list(map(read_items, options.each)))
+    check_template(Template(arguments, ItemKind.LINE))
+    items = read_items(options.each[0]) if options.each else list(files)
+    require_item_count(len(items))
+    return items
