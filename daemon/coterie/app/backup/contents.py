@@ -46,6 +46,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "mirrors",
         "settled-commits",  # the forge may show later statuses than a restored clock has
         "images",
+        "home-caches",
         "job-images",
         "job-state",
         "incoming",
