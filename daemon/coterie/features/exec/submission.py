@@ -1,17 +1,15 @@
 """Uploads the files of a command, and builds the request that submits or registers it."""
 
 import os
-import shlex
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from coterie.actions.source.value_files import DEFAULT_VALUE_FILES
-from coterie.cli.render.output import print_message
 from coterie.cli.runs.recorded_names import fetch_recorded_names
 from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
+from coterie.features.exec.initial_state import seed_named_state, warn_about_discarded_state, warn_about_private_seed
 from coterie.features.exec.invocation import (
     REQUIREMENTS_FILE,
     SEED_ARTIFACT,
@@ -23,20 +21,19 @@ from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.exec.machines import count_slots, explain_batches, name_outdated, resolve_labels, select_machines
 from coterie.features.exec.missing_files import warn_about_missing_files
-from coterie.features.exec.options import Options, is_within
+from coterie.features.exec.older_releases import check_release, list_queue_options
+from coterie.features.exec.options import Options
 from coterie.features.exec.output_paths import name_output, rewrite_arguments
-from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.standard_input import upload_stdin
 from coterie.features.exec.tree import LocalTree, append_to_source
 from coterie.features.exec.uploads import Uploads
 from coterie.features.exec.workflow import WorkflowBuilder
 from coterie.formats.generated_steps import name_project
-from coterie_protocols.errors import UserError, format_truncated_list
+from coterie_protocols.errors import UserError
 from coterie_protocols.resources import parse_request
 
 if TYPE_CHECKING:
     from coterie.features.exec.lists.inputs import InputPacker
-    from coterie.formats.documents import NamedStateDocument
 
 
 class Submission:
@@ -60,12 +57,12 @@ class Submission:
         self._outdated = name_outdated(machines)
         self._machine_count = len(machines)
         self._batch_reason = explain_batches(members, machines)
-        _check_release(options, self._outdated)
-        for option in _list_queue_options(options, self._files):
+        check_release(options, self._outdated)
+        for option in list_queue_options(options, self._files):
             self.require_queue(option)
         if self._files.outside and options.cron:
             raise UserError("a schedule cannot have files outside the project", "copy them in, or use a volume")
-        _warn_about_discarded_state(options)
+        warn_about_discarded_state(options)
         secrets, self._secret_fields = _read_secrets(client, options)
         project = "" if options.no_cache else name_project(self._tree.root)
         self._builder = WorkflowBuilder(
@@ -131,11 +128,10 @@ class Submission:
         packer = self._create_packer()
         in_tree = self._pack_source()
         items: Iterable[Item] = map(Item, self.items)
-        if packer is not None:
-            chunks = self.items
-            items = (
-                packer.pack_chunks(chunks) if isinstance(chunks, Chunks) else packer.pack_files(self._files, in_tree)
-            )
+        if packer is not None and isinstance(self.items, Chunks):
+            items = packer.pack_chunks(self.items)
+        elif packer is not None:
+            items = packer.pack_files(self._files, in_tree)
         upload_list(uploads, plan, items, packer, is_scheduled=bool(self._options.cron))
         return text
 
@@ -179,9 +175,9 @@ class Submission:
         name = self._options.name
         text = self._builder.build_single(self._tree.to_name(state), has_seed=has_seed and not name)
         if name:
-            _seed_named_state(self._client, name, directory if has_seed else None)
+            seed_named_state(self._client, name, directory if has_seed else None)
         elif has_seed:
-            _warn_about_private_seed(directory)
+            warn_about_private_seed(directory)
             self._pack_seed(state)
             self._uploads.add_artifact(SEED_ARTIFACT, self._uploads.archive)
         return text
@@ -195,37 +191,6 @@ class Submission:
             pack_seed(Path(state), self._uploads.archive)
 
 
-def _check_release(options: Options, outdated: str) -> None:
-    if not outdated:
-        return
-    problem = f"the machines that can run this now have a release before 0.7.0: {outdated}"
-    if options.stdin:
-        raise UserError(f"--stdin cannot be used, because {problem}", "upgrade one of them, or put the input in a file")
-    if options.requirements:
-        raise UserError(f"--requirements cannot be used, because {problem}", "upgrade one of them, or use --setup")
-    if options.state:
-        print_message(f"warning: {problem}")
-        print_message("a stop loses the command's earlier output, and what it saves at shutdown; upgrade one of them")
-
-
-def _warn_about_private_seed(seed: Path) -> None:
-    """Unlike the source tree, a state travels whole: a program could not continue from a part of it."""
-    names = {*DEFAULT_VALUE_FILES, ".git"}
-    if private := sorted(str(path) for path in seed.rglob(".*") if path.name in names):
-        print_message(f"warning: every machine can read all of the state, including {format_truncated_list(private)}")
-
-
-def _warn_about_discarded_state(options: Options) -> None:
-    state = options.state
-    if not state or options.name or is_within(state, options.outputs):
-        return
-    rest = ", apart from its --output," if any(is_within(name, [state]) for name in options.outputs) else ""
-    print_message(
-        f"warning: the state {state}{rest} is deleted when the command succeeds; "
-        f"add --output {shlex.quote(state)} to get it back, or --name NAME to keep it for the next run"
-    )
-
-
 def _refuse_expanded_pattern(options: Options) -> None:
     """The shell turns an unquoted pattern into one file for the option, and further ones before the command."""
     program = options.arguments[0]
@@ -234,42 +199,12 @@ def _refuse_expanded_pattern(options: Options) -> None:
         raise UserError(f"{program} is not a program", "quote the pattern: --each-file 'scans/*.png'")
 
 
-def _list_queue_options(options: Options, files: InputFiles) -> list[str]:
-    """Return what the batches of release 0.6.0 cannot do."""
-    placeholders = Template(options.arguments, ItemKind.LINE).list_placeholders() if options.has_items else []
-    uses = {
-        "--max-failures": options.max_failures,
-        "--each-row": options.each_row,
-        "--each-chunk": options.each_chunk,
-        "a second --each": len(options.each) > 1,
-        "--each-file outside the project": files.outside,
-        "--requirements": options.requirements and options.has_items,
-        **{f"{{{content}}}": content in ("#", "//") for _, content in placeholders},
-    }
-    return [name for name, is_used in uses.items() if is_used]
-
-
 def _read_requirements(options: Options, tree: LocalTree) -> list[str] | None:
     if options.requirements is None:
         return None
     from coterie.client.requirements import read_requirements
 
     return read_requirements(options.requirements, tree.root, Path.cwd())
-
-
-def _seed_named_state(client: Client, name: str, seed: Path | None) -> None:
-    existing: NamedStateDocument = client.get("/v1/state", name=name)
-    if existing["versions"] or existing["writer"]:
-        unused = f", so the local {seed} is not used" if seed else ""
-        print_message(f"the state {name} exists, and will be restored{unused}")
-    elif seed is None:
-        print_message(f"the state {name} is new, and starts empty")
-    else:
-        from coterie.features.state.named.directories import upload_directory
-
-        _warn_about_private_seed(seed)
-        upload_directory(client, {"name": name, "only_if_new": True}, seed)
-        print_message(f"the state {name} is new, and starts from the local {seed}")
 
 
 def _read_crons(options: Options) -> Sequence[str]:
