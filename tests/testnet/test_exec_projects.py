@@ -18,7 +18,7 @@ import os, own
 assert not os.path.exists("keys.env")
 print(own.VALUE, os.environ["api_key"], os.stat(own.__file__).st_mtime_ns)
 """
-COUNT_RUNS = ("sh", "-c", "mkdir -p ~/.cache; echo >>~/.cache/runs; wc -l <~/.cache/runs")
+COUNT_RUNS = ("sh", "-c", "echo >>~/.cache/runs; wc -l <~/.cache/runs")
 
 
 @pytest.fixture(scope="module")
@@ -55,6 +55,24 @@ def test_an_environment_is_built_once_until_its_inputs_change(user) -> None:
     assert user.run(*options, "--each", "list", "python3", "show.py")[0] == 2 * first
     write_wheel(user.tree / "wheels", "new")
     assert user.run(*options, "python3", "show.py")[0].startswith(b"new ")
+
+
+def test_what_one_command_installs_reaches_no_other(user) -> None:
+    write_wheel(user.tree / "wheels", "extra")
+    user.write("requirements.txt", "--no-index\n./wheels/own-1-py3-none-any.whl")
+    options = ("--on", "two", "--requirements", "requirements.txt")
+    user.run(*options, "pip", "uninstall", "--yes", "own")
+    user.run(*options, "--setup", "pip uninstall --yes own", "python3", "-c", "import own", code=1)
+    user.run(*options, "python3", "-c", "import own")
+
+
+@pytest.mark.parametrize(
+    ("output", "path"), [("../far", "{home}/far"), ("../far", "../far"), ("out", "{home}/tree/out")]
+)
+def test_a_column_can_lead_to_the_output_directory(user, output: str, path: str) -> None:
+    user.write("jobs.csv", f"target\n{path.format(home=user.home)}/new/copy\n")
+    user.run("--each-row", "jobs.csv", "--output", output, "install", "-D", "jobs.csv", "{target}")
+    assert (user.tree / output / "new" / "copy").read_text().startswith("target")
 
 
 def test_a_cache_lasts_for_one_project_and_one_submitter(cluster, user, tmp_path) -> None:

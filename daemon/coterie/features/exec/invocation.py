@@ -8,7 +8,7 @@ from coterie_protocols.errors import UserError
 
 VERSION: Final = 2
 """Of the invocation, and thereby of the job's artifacts and saves. Version 1, of release 0.6.0, lacks the key."""
-_KEYS_SINCE_VERSION_2: Final = ("version", "state", "has_stdin", "has_rows", "has_requirements")
+_KEYS_SINCE_VERSION_2: Final = ("version", "state", "has_stdin", "has_rows", "has_requirements", "aliases")
 STEP: Final = "command"
 """The ID of the only job, or of the map."""
 INVOCATION_VARIABLE: Final = "COTERIE_EXEC"
@@ -41,11 +41,13 @@ class Invocation(NamedTuple):
     """In a list, each item's file is its standard input."""
     has_rows: bool = False
     has_requirements: bool = False
+    aliases: Mapping[str, str] = {}
+    """The paths in items that lead to an output directory on the user's machine, each with the directory's name."""
 
     @property
     def version(self) -> int:
         """The oldest version that can express it, so that as many machines as possible can run it."""
-        return 2 if self.state or self.has_stdin or self.has_rows or self.has_requirements else 1
+        return 2 if self.state or self.has_stdin or self.has_rows or self.has_requirements or self.aliases else 1
 
     def encode(self) -> str:
         fields = {"version": self.version, **self._asdict()}

@@ -1,14 +1,19 @@
-"""Gives an `--output` directory that is not below the current one a place in the job."""
+"""Gives each `--output` directory a place in the job, and leads the paths of the user's machine there."""
 
 import hashlib
 import os
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from functools import lru_cache
+from itertools import accumulate, chain
 from typing import Final
 
 from coterie.cli.render.output import print_message
+from coterie.features.exec.placeholders import PATH_IN_ARGUMENT, Template, redirect
 
-_PATH_IN_ARGUMENT: Final = re.compile(r"(?P<option>-\w|[^/]*=)?(?P<path>(/|\.\.(/|$)).*)", re.DOTALL)
+RESOLVED_PATHS_MAX: Final = 4096
+_START_OF_PATH: Final = re.compile(r'(^|["=])(/|\.\.)')
+"""In a line, or in a value of a row."""
 
 
 def name_output(path: str) -> str:
@@ -19,12 +24,10 @@ def name_output(path: str) -> str:
 
 
 def rewrite_arguments(arguments: Sequence[str], outputs: Collection[str]) -> list[str]:
-    """Point the arguments that lie below such a directory to the job's."""
-    elsewhere = list(filter(os.path.isabs, outputs))
-    if not elsewhere:
-        return list(arguments)
-    rewritten = [_rewrite(argument, elsewhere) for argument in arguments]
-    for output in elsewhere:
+    """Point the arguments that lie below an output directory to the job's."""
+    aliases = _find_aliases(arguments, outputs)
+    rewritten = [redirect(argument, aliases) for argument in arguments]
+    for output in map(os.path.abspath, outputs):
         if any(re.search(re.escape(output) + r"(?![\w.-])", argument) for argument in rewritten):
             print_message(
                 f"warning: what the command writes to {output} by a path inside an argument does not come back; "
@@ -33,13 +36,22 @@ def rewrite_arguments(arguments: Sequence[str], outputs: Collection[str]) -> lis
     return rewritten
 
 
-def _rewrite(argument: str, outputs: Collection[str]) -> str:
-    match = _PATH_IN_ARGUMENT.fullmatch(argument)
-    if match is None:
-        return argument
-    parts = match["path"].split("/")
-    for count in range(1, len(parts) + 1):
-        directory = os.path.realpath("/".join(parts[:count]) or "/")
-        if directory in outputs:
-            return (match["option"] or "") + "/".join([name_output(directory), *parts[count:]])
-    return argument
+def find_item_aliases(template: Template, items: Iterable[str], outputs: Collection[str]) -> dict[str, str]:
+    """Return the aliases that the job needs for the paths which items supply, such as a column of destinations."""
+    if not outputs:
+        return {}
+    suspects = ((position, item) for position, item in enumerate(items) if _START_OF_PATH.search(item))
+    filled = (template.fill(item, position).arguments for position, item in suspects)
+    return _find_aliases(chain.from_iterable(filled), outputs)
+
+
+def _find_aliases(arguments: Iterable[str], outputs: Collection[str]) -> dict[str, str]:
+    names = {os.path.abspath(output): name_output(output) for output in outputs}
+    resolve = lru_cache(maxsize=RESOLVED_PATHS_MAX)(os.path.realpath)
+    aliases: dict[str, str] = {}
+    for match in filter(None, map(PATH_IN_ARGUMENT.fullmatch, arguments if outputs else ())):
+        for prefix in accumulate(match["path"].split("/"), "{}/{}".format):
+            if name := names.get(resolve(prefix or "/")):
+                aliases[prefix] = name
+                break
+    return aliases

@@ -16,6 +16,8 @@ _BRACES: Final = re.compile(r"\{(?P<content>[^{}]*)\}")
 _BRACES_OR_ESCAPE: Final = re.compile(r"\{(?P<escape>\{)?(?P<content>[^{}]*)\}(?(escape)\})")
 _LIKE_A_COLUMN: Final = re.compile(r"\w[\w .-]*(/\.|//|/)?|/\.|//|/|\.")
 _OF_GNU_PARALLEL: Final = re.compile(r"%|##|=.*=|\+[/.]+|/?\.\.+|-?[0-9]+(/\.|//|/|\.)?")
+PATH_IN_ARGUMENT: Final = re.compile(r"(?P<option>-\w|[^/]*=)?(?P<path>(/|\.\.(/|$)).*)", re.DOTALL)
+"""A path that means something else in the job, because it does not stay below the current directory."""
 
 
 class ItemKind(Enum):
@@ -48,7 +50,10 @@ class Braces(NamedTuple):
 
 
 class Template:
-    def __init__(self, arguments: Sequence[str], kind: ItemKind) -> None:
+    """For the `aliases`, see `redirect`."""
+
+    def __init__(self, arguments: Sequence[str], kind: ItemKind, aliases: Mapping[str, str] | None = None) -> None:
+        self._aliases = aliases or {}
         self.arguments = arguments
         self.kind = kind
         self.scripts = set(find_shell_scripts(arguments))
@@ -75,7 +80,9 @@ class Template:
                 filled.varying.append(filled.arguments[-1])
         if not filled.varying and self.kind is not ItemKind.CHUNK:
             filled.arguments.extend(row.values() if self.kind is ItemKind.ROW else [item])
-        return filled
+        if not self._aliases:
+            return filled
+        return Filled(*([redirect(argument, self._aliases) for argument in arguments] for arguments in filled))
 
     def list_placeholders(self, columns: Collection[str] = ()) -> list[Braces]:
         return [
@@ -124,6 +131,15 @@ class Template:
         if column := find_column(content, row):
             return _select_part(row[column.name], column.part)
         return _select_part(item, content)
+
+
+def redirect(argument: str, aliases: Mapping[str, str]) -> str:
+    """`aliases` has the job's name for each path by which the user's machine reaches an output directory."""
+    match = PATH_IN_ARGUMENT.fullmatch(argument)
+    for alias, name in aliases.items():
+        if match and f"{match['path']}/".startswith(f"{alias}/"):
+            return (match["option"] or "") + name + match["path"].removeprefix(alias)
+    return argument
 
 
 def _is_variable(match: re.Match[str]) -> bool:

@@ -23,7 +23,8 @@ from coterie.features.exec.machines import count_slots, explain_batches, name_ou
 from coterie.features.exec.missing_files import warn_about_missing_files
 from coterie.features.exec.older_releases import check_release, list_queue_options
 from coterie.features.exec.options import Options
-from coterie.features.exec.output_paths import name_output, rewrite_arguments
+from coterie.features.exec.output_paths import find_item_aliases, name_output, rewrite_arguments
+from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.standard_input import upload_stdin
 from coterie.features.exec.tree import LocalTree, append_to_source
 from coterie.features.exec.uploads import Uploads
@@ -50,6 +51,8 @@ class Submission:
         self._requirements = _read_requirements(options, self._tree)
         self._arguments = rewrite_arguments(options.arguments, options.outputs)
         self.items = select_items(options, map(self._tree.to_item, self._files.names), scratch)
+        template = Template(self._arguments, ItemKind.ROW if options.has_rows else ItemKind.LINE)
+        self._aliases = find_item_aliases(template, self.items, options.outputs)
         members = client.members()["members"]
         labels = resolve_labels(members, options.on)
         machines = select_machines(members, labels, options.on)
@@ -60,6 +63,8 @@ class Submission:
         check_release(options, self._outdated)
         for option in list_queue_options(options, self._files):
             self.require_queue(option)
+        if self._aliases:
+            self.require_queue("an item with a full path to --output")
         if self._files.outside and options.cron:
             raise UserError("a schedule cannot have files outside the project", "copy them in, or use a volume")
         warn_about_discarded_state(options)
@@ -93,6 +98,7 @@ class Submission:
             state="" if self._outdated else options.state or "",
             has_stdin=options.stdin or options.each_chunk is not None,
             has_rows=options.has_rows,
+            aliases=self._aliases,
             has_requirements=self._requirements is not None,
         )
 

@@ -129,7 +129,9 @@ def test_chunks_of_a_table_are_whole_records_below_its_header(tmp_path_factory, 
     assert [row for table in tables for row in table[1:]] == rows
 
 
-@pytest.mark.parametrize(("content", "cause"), [(b'a,b\n1,"2\n3,4\n', "line 2"), ("a\n".encode("utf-16"), "UTF-16")])
+@pytest.mark.parametrize(
+    ("content", "cause"), [(b'a,b\n1,"2\n3,4\n', "line 2"), ("a\n".encode("utf-16"), "UTF-16"), (b"a\rb\r", "CR only")]
+)
 def test_a_file_that_cannot_be_divided_is_refused(tmp_path, content: bytes, cause: str) -> None:
     with pytest.raises(UserError, match=cause):
         divide(tmp_path / "table.csv", content, ChunkSize(1, is_lines=True))

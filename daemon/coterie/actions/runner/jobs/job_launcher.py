@@ -44,6 +44,7 @@ from coterie.actions.sandbox.isolation.job_processes import CannotStart, JobProc
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
 from coterie.actions.sandbox.isolation.token_files import find_token_files
 from coterie.actions.sandbox.workspace import link_repository_name
+from coterie.formats.generated_steps import PROJECT_VARIABLE
 from coterie.formats.log_lines import IMAGE_LINE_PREFIX
 from coterie.system.disk import compute_default_job_disk
 from coterie.system.machine import compute_usable_memory
@@ -137,6 +138,8 @@ class JobLauncher:
         if home_cache is not None:  # a link keeps the real paths that programs record valid for the next job
             (workspace.home / ".cache").symlink_to(home_cache)
             confinement = replace(confinement, volumes=(*confinement.volumes, (str(home_cache), True)))
+        elif PROJECT_VARIABLE in request.job.env:
+            (workspace.home / ".cache").mkdir(exist_ok=True)
         if request.image is not None:
             from coterie.actions.runner.job_images.layout import add_image  # lazy: it would delay other local runs
 

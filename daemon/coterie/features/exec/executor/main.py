@@ -40,7 +40,7 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
         if not _set_up(launcher, trees, control):
             return 1
         _limit_threads(settings["items_at_once"])
-        template = Template(invocation.arguments, _get_item_kind(invocation))
+        template = Template(invocation.arguments, _get_item_kind(invocation), invocation.aliases)
         memory = MemoryWatch(settings["memory"])
         shared = Shared(
             launcher, template, trees, memory, Path(settings["exchange"]), settings["part_bytes"], temporary

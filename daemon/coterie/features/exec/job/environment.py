@@ -1,12 +1,16 @@
 """Provides the virtual environment of `--requirements`. It is in `~/.cache`, so the next job finds it complete.
 
 Jobs that run at once can share that directory. Each holds a shared lock on its environment until it ends, and only one
-that nothing holds is deleted. An environment counts as built once it has its marker.
+that nothing holds is deleted. An environment counts as built once it has its marker, which lists its packages. A
+command can install others, and the next job then builds a new environment.
 """
 
 import fcntl
+import hashlib
+import json
 import os
-from contextlib import chdir
+from collections.abc import Generator
+from contextlib import chdir, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -19,24 +23,52 @@ KEPT_MAX: Final = 3
 _MARKER: Final = "complete"
 
 
-def enter_environment(tree: Path, directory: Path) -> None:
-    """Put the environment first on this process's PATH. pip runs in `directory`. Raise UserError or OSError."""
+@contextmanager
+def enter_environment(tree: Path, directory: Path, setup: str) -> Generator[None]:
+    """Put the environment first on this process's PATH, for good. pip runs in `directory`. Raise UserError or OSError.
+
+    The block runs the `setup`. What that installs is kept, but only for commands that have the same one.
+    """
     requirements = _take_requirements(tree)
     top = (Path.home() / ".cache").resolve() / "coterie" / "environments"
     top.mkdir(parents=True, exist_ok=True)
     with chdir(directory):
-        environment = top / compute_key(requirements, tree)[-32:]
-        use = os.open(environment.with_suffix(".use"), os.O_CREAT | os.O_RDWR, 0o600)
-        fcntl.flock(use, fcntl.LOCK_SH)  # the end of this process releases it
-        with environment.with_suffix(".build").open("w") as build:
+        key = hashlib.sha256(json.dumps([compute_key(requirements, tree), setup]).encode()).hexdigest()[:32]
+        with (top / f"{key}.build").open("w") as build:
             fcntl.flock(build, fcntl.LOCK_EX)
+            environment = _take_unchanged(top, key)
             if not (environment / _MARKER).exists():
                 _delete_old(top)
                 if code := install(requirements, environment):
                     raise UserError(f"installing the --requirements failed with exit code {code}")
-            (environment / _MARKER).touch()
+            _write_marker(environment)
     os.environ["PATH"] = f"{environment / 'bin'}:{os.environ['PATH']}"
     os.environ["VIRTUAL_ENV"] = str(environment)
+    yield
+    if setup:
+        _write_marker(environment)
+
+
+def _take_unchanged(top: Path, key: str) -> Path:
+    """Return an environment that is as its marker says, or not built yet. A changed one may still be in use."""
+    number = 1
+    while True:
+        environment = top / f"{key}-{number}"
+        use = os.open(environment.with_suffix(".use"), os.O_CREAT | os.O_RDWR, 0o600)
+        fcntl.flock(use, fcntl.LOCK_SH)  # the end of this process releases it
+        marker = environment / _MARKER
+        if not marker.exists() or marker.read_text() == _list_packages(environment):
+            return environment
+        os.close(use)
+        number += 1
+
+
+def _list_packages(environment: Path) -> str:
+    return "\n".join(sorted(path.name for path in environment.glob("lib/python*/site-packages/*.dist-info")))
+
+
+def _write_marker(environment: Path) -> None:
+    (environment / _MARKER).write_text(_list_packages(environment))
 
 
 def _take_requirements(tree: Path) -> list[str]:

@@ -86,10 +86,15 @@ class Launcher:
         self.is_stopping = True
 
     def set_up(self) -> None:
-        if self.invocation.has_requirements:
-            from coterie.features.exec.job.environment import enter_environment  # slow to import
+        if not self.invocation.has_requirements:
+            self._run_setup()
+            return
+        from coterie.features.exec.job.environment import enter_environment  # slow to import
 
-            enter_environment(self._top, self.directory)
+        with enter_environment(self._top, self.directory, self.invocation.setup):
+            self._run_setup()
+
+    def _run_setup(self) -> None:
         setup = self.invocation.setup
         if setup and (code := subprocess.call(["sh", "-c", setup], cwd=self.directory, stderr=subprocess.STDOUT)):
             raise UserError(f"the --setup command failed with exit code {code}")

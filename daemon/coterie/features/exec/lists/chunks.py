@@ -108,7 +108,10 @@ class Chunks:
                 yield line.removeprefix(codecs.BOM_UTF8).decode("latin-1")
             has_ended = True
 
-        delimiter = find_delimiter(file.readline(CHUNK_BYTES).decode("latin-1"), self.source)
+        header = file.readline(CHUNK_BYTES).decode("latin-1")
+        if "\r" in header.rstrip() and '"' not in header.partition("\r")[0]:
+            raise UserError(f"the lines of {self.source} end in CR only", "save it with LF or CRLF")
+        delimiter = find_delimiter(header, self.source)
         file.seek(0)
         csv.field_size_limit(RECORD_BYTES_MAX)
         reader = csv.reader(read_lines(), delimiter=delimiter)
