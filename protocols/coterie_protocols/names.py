@@ -57,6 +57,8 @@ DISPATCHER_LABEL: Final = "coterie-dispatcher"
 """The label of the job that hands out the items of a list. Members offer it implicitly with COMMAND_LABEL."""
 PILOT_LABEL: Final = "coterie-pilot"
 """The label of the jobs that run the items of a list. Members offer it implicitly with COMMAND_LABEL."""
+GIT_LABEL: Final = "coterie-git"
+"""Offered by members that have Git, from release 0.7.0 on."""
 COMMAND_LABELS: Final = frozenset({COMMAND_LABEL, DISPATCHER_LABEL, PILOT_LABEL})
 """The implicit labels that members offer from release 0.7.0 on."""
 STATE_ACTION: Final = "coterie/state"

@@ -7,6 +7,7 @@ the whole machine, which must be idle otherwise. The start of the servers is exc
 
 import argparse
 import compileall
+import itertools
 import json
 import os
 import shutil
@@ -45,6 +46,14 @@ UV_SCRIPT: Final = """# /// script
 import sys
 from lxml import html
 print(html.fromstring(f"<p>{sys.argv[1]}</p>").text)
+"""
+WORKTREES: Final = """
+for item in $(cat "$2"); do
+    git worktree add -q -b "$1/$item" ../worktree
+    echo "$item" >>../worktree/000/0000.txt
+    git -C ../worktree -c user.name=me -c user.email=me@example.org -c gc.auto=0 commit -qam "$item"
+    git worktree remove ../worktree
+done
 """
 HYPERQUEUE: Final = """
 import json
@@ -199,14 +208,20 @@ def measure_setup(bench: Bench) -> Iterator[Figure]:
     yield from compare("a set-up, and 200 items", times_s, "GNU parallel", peer_s, 1.2)
 
 
-def measure_tree(bench: Bench) -> Iterator[Figure]:
-    """A machine extracts a spare copy of the tree once it is idle, so a pause before the second run matters."""
+def _write_repository(bench: Bench) -> int:
+    """Return the number of its files."""
     count = bench.count(5_000)
     for number in range(count):
         path = bench.tree / f"{number // 50:03}" / f"{number:04}.txt"
         path.parent.mkdir(exist_ok=True)
         path.write_text(Random(number).randbytes(TREE_FILE_BYTES // 2).hex())
     bench.run("sh", "-ec", "git init -q; git add .; git -c user.name=me -c user.email=me@example.org commit -qm first")
+    return count
+
+
+def measure_tree(bench: Bench) -> Iterator[Figure]:
+    """A machine extracts a spare copy of the tree once it is idle, so a pause before the second run matters."""
+    count = _write_repository(bench)
     arguments = ("--each", bench.write_list(range(bench.count(100))), "echo")
     for release, machines in bench.start_releases():
         true_s = bench.measure_true(machines)
@@ -295,6 +310,20 @@ def measure_chunks(bench: Bench) -> Iterator[Figure]:
     yield from compare(f"gzip on chunks of {size_mb} MB", {CURRENT: time_s}, "parallel --pipepart", peer_s, 2.5)
 
 
+def measure_branches(bench: Bench) -> Iterator[Figure]:
+    """The time of a whole run is divided among its items, so it includes the submission and the set-up."""
+    count = _write_repository(bench)
+    item_count = bench.count(100)
+    items = bench.write_list(range(item_count))
+    prefixes = (f"round-{number}" for number in itertools.count())
+    edit = ("sh", "-c", 'echo "$1" >>000/0000.txt', "sh")
+    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
+        time_s = bench.repeat(lambda: machines.exec("--branch", next(prefixes), "--each", items, *edit).cpu_s)
+    peer_s = bench.repeat(lambda: bench.run("sh", "-ec", WORKTREES, "sh", next(prefixes), items).cpu_s)
+    what = f"a branch of {count:,} files: CPU for each of {item_count} items"
+    yield from compare(what, {CURRENT: time_s / item_count}, "git worktree", peer_s / item_count, 1)
+
+
 def measure_million(bench: Bench) -> Iterator[Figure]:
     """Compare a list with one of a twentieth of its length. Each round has new daemons, whose peaks start low."""
     small, large = bench.count(50_000), bench.count(1_000_000)
@@ -343,6 +372,7 @@ CASES: Final = {
     "program": measure_program,
     "uv": measure_uv,
     "chunks": measure_chunks,
+    "branches": measure_branches,
     "million": measure_million,
     "output": measure_output,
 }

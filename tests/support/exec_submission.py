@@ -29,7 +29,7 @@ class FakeClient:
                     **worker,
                     "peer": version,
                     "name": f"box-{version}",
-                    "labels": [f"has-{version}"],
+                    "labels": [f"has-{version}", "coterie-git"],
                     "version": version,
                     "state": state,
                 }
@@ -39,6 +39,9 @@ class FakeClient:
 
     def get(self, route: str):
         return {"/v1/exec/limits": {"blob_bytes_max": BLOB_BYTES_MAX}}[route]
+
+    def repositories(self):
+        return {"repositories": []}
 
     def send_source(self, tar: Path):
         return {"source": "source"}

@@ -1,6 +1,8 @@
 """Executes the commands of the guides to scraping, processing and code generation."""
 
 import json
+import os
+import sys
 import threading
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -10,6 +12,7 @@ import pytest
 from interop.kubo import kubo_node
 from support.gitea import serve_gitea
 from support.manual import open_reader
+from support.mock_model import API_KEY, serve_codex
 from support.real_daemon import until
 
 pytestmark = pytest.mark.daemons
@@ -56,7 +59,25 @@ def test_a_generator_opens_a_pull_request(tmp_path_factory, tmp_path) -> None:
         work.git("push", "--quiet", "origin", "main")
         reader.get_machine("server").variables |= gitea.get_environment()
         reader.placeholders["URL"] = work.git("remote", "get-url", "origin").strip()
-        reader.follow("guides/code-generation.md", end="Once `coterie")
+        reader.follow("guides/scheduled-pull-requests.md", end="Once `coterie")
         until(lambda: reader.run("server", "coterie workflow registered"), lambda text: "generate" in text, 60)
-        reader.follow("guides/code-generation.md", start="Once `coterie")
+        reader.follow("guides/scheduled-pull-requests.md", start="Once `coterie")
         assert [pull["title"] for pull in gitea.request("GET", "/repos/acme/shop/pulls")] == ["Regenerate the code"]
+
+
+@pytest.mark.needs_tool("gitea")
+def test_an_agents_branch_becomes_a_pull_request(tmp_path_factory, tmp_path) -> None:
+    with (
+        serve_gitea() as gitea,
+        serve_codex(tmp_path / "bin", lambda task: f"echo '{task.split()[3]} = 2' >>sizes.py") as codex,
+        open_reader(tmp_path_factory.mktemp("agent")) as reader,
+    ):
+        work = gitea.create_repository("shop", tmp_path / "work")
+        work.commit({"README": "shop"})
+        work.git("push", "--quiet", "origin", "main")
+        path = os.pathsep.join((str(codex.parent), os.path.dirname(sys.executable), os.environ["PATH"]))
+        reader.get_machine("server").variables["PATH"] = path
+        reader.placeholders |= {"URL": work.git("remote", "get-url", "origin").strip(), "YOUR_KEY": API_KEY}
+        reader.follow("guides/code-generation.md")
+        titles = [pull["title"] for pull in gitea.request("GET", "/repos/acme/shop/pulls")]
+        assert titles == ["Add the constant MEDIUM to sizes.py"]

@@ -2,6 +2,7 @@
 
 import random
 import secrets
+import shutil
 import socket
 from contextlib import closing, nullcontext
 from dataclasses import dataclass, replace
@@ -49,7 +50,7 @@ from coterie.system.disk import record_version
 from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.names import CONTAINERS_LABEL, INTERNET_ONLY_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, GIT_LABEL, INTERNET_ONLY_LABEL
 
 log = structlog.get_logger(__name__)
 ENGINE_WAIT_S_MAX = 30.0
@@ -137,6 +138,8 @@ async def _run(
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
             if can_add_firewall(isolation, strict):
                 labels = (*labels, INTERNET_ONLY_LABEL)
+            if shutil.which("git"):
+                labels = (*labels, GIT_LABEL)
             machine = MachineProfile(membership, isolation, labels, strict)
             components = build_components(settings, key, machine, store, blobs, jobs)
             await _open_resources(

@@ -19,6 +19,7 @@ from coterie.cli.workflow.pause_options import build_pause_field
 from coterie.client.calls.client import Client, find_client
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.features.agents.artifacts import list_artifacts, read_artifact
+from coterie.features.agents.commands import deliver_branches, read_results, start_command
 from coterie.features.agents.debugging import resume_job, run_in_job
 from coterie.features.agents.logs import read_log_excerpt
 from coterie.features.agents.quoting import format_call, quote_lines, quote_name, quote_text, take_last_lines
@@ -57,6 +58,35 @@ def run_workflow(
     run = submit_workflow(find_client(None), workflow, inputs or {}, event, debug)
     jobs = ", ".join(quote_name(job["id"]) for job in run["jobs"][:JOBS_LISTED_MAX])
     return f"{format_run_line(run)}\njobs: {jobs}\nnext: {format_call('wait_for_run', run=shorten_run_id(run['run']))}"
+
+
+def run_command(
+    command: Annotated[list[str], Field(min_length=1, description="Program and arguments. {} stands for the item")],
+    items: Annotated[list[str] | None, Field(description="Run once for each")] = None,
+    branch: Annotated[str, Field(description="Prefix for create_branches")] = "",
+    setup: Annotated[str, Field(description="Shell command that runs first")] = "",
+    secrets: Annotated[list[str] | None, Field(description="Names of variables")] = None,
+    on: Annotated[str, Field(description="Required labels, separated by commas")] = "",
+) -> str:
+    """Start a command on the coterie, in a copy of the current project. Returns immediately."""
+    values = {"--branch": branch, "--setup": setup, "--on": on}
+    options = [f"{name}={value}" for name, value in values.items() if value]
+    options += (f"--secret={name}" for name in secrets or ())
+    return start_command(find_client(None), command, items, options)
+
+
+def get_results(
+    run: RunArgument,
+    item: Annotated[int, Field(ge=0, description="Show this item's output")] = 0,
+    after: Annotated[int, Field(ge=0, description="List the items after this one")] = 0,
+) -> str:
+    """Show a command's output, or the result of each of its items."""
+    return read_results(*_resolve_run(run), item, after)
+
+
+def create_branches(run: RunArgument, branch: Annotated[str, Field(description="Prefix")]) -> str:
+    """After run_command with `branch` has ended, commit each item's change to the local branch PREFIX/N."""
+    return deliver_branches(*_resolve_run(run), branch)
 
 
 def wait_for_run(run: RunArgument, seconds: Annotated[int, Field(ge=0, le=WAIT_S_MAX)] = WAIT_S) -> str:
@@ -187,6 +217,7 @@ def get_repository(repository: str = "") -> str:
 READ_ONLY_TOOLS: Final[tuple[Callable[..., str], ...]] = (
     wait_for_run,
     get_run,
+    get_results,
     get_logs,
     explain_run,
     list_runs,
@@ -194,7 +225,15 @@ READ_ONLY_TOOLS: Final[tuple[Callable[..., str], ...]] = (
     get_status,
     get_repository,
 )
-MUTATING_TOOLS: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run, run_in_job, resume_job)
+MUTATING_TOOLS: Final[tuple[Callable[..., str], ...]] = (
+    run_workflow,
+    run_command,
+    create_branches,
+    rerun,
+    cancel_run,
+    run_in_job,
+    resume_job,
+)
 
 
 def _resolve_run(name: str) -> tuple[Client, RunDocument]:

@@ -5,6 +5,7 @@ runs the program in `job/`, which gets the `invocation`. The command then is `wa
 its output and its `local_files`. A terminal gets one command's standard output `live`.
 
 A list is submitted and read by `lists/`, and its pilots run the `executor/`. `batches/` is for release 0.6.0.
+With `--apply` or `--branch`, `changes/` come back too.
 """
 
 from coterie.features import Command, Feature

@@ -5,13 +5,16 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.features.exec.changes.target import ChangeTarget
 
 _PATH: Final = click.Path(path_type=Path)
 _failed_option = single_option(
@@ -21,6 +24,8 @@ _failed_option = single_option(
     help="Write the items that did not succeed.",
 )
 _force_option = click.option("--force", is_flag=True, help="Replace output files that were changed locally.")
+_apply_option = click.option("--apply", is_flag=True, help="Apply what the command changes to your working tree.")
+_branch_option = single_option("--branch", metavar="PREFIX", help="Commit each item's change to the branch PREFIX/N.")
 _unordered_option = click.option("--unordered", is_flag=True, help="Print the items' output as they finish.")
 
 
@@ -41,6 +46,7 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 _OPTIONS_BY_TASK: Final = {
     "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size"),
     "Files": ("outputs", "include", "exclude", "stdin", "batch_size", "force"),
+    "Changes to the project": ("apply", "branch"),
     "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file", "secret", "secret_file"),
     "Machines and speed": ("on", "jobs", "rate"),
     "Failures": ("retries", "timeout", "max_failures", "failed", "resume"),
@@ -78,6 +84,8 @@ class _ExecCommand(click.Command):
 @click.option("--each-file", multiple=True, metavar="PATTERN", help="Run once for each file that matches. Quote it.")
 @click.option("--on", multiple=True, metavar="LABEL", help="A label that the machine must have, or its name.")
 @click.option("--output", "outputs", multiple=True, metavar="DIR", help="Bring back what the command writes there.")
+@_apply_option
+@_branch_option
 @click.option("--include", multiple=True, metavar="PATTERN", help="Also send these files, which Git ignores.")
 @click.option("--exclude", multiple=True, metavar="PATTERN", help="Leave these files out of the source tree.")
 @click.option("--stdin", is_flag=True, help="Send standard input to the command.")
@@ -148,15 +156,15 @@ def exec_command(
     options = Options.parse(values)
     if resume is None:
         options.check()
-    elif any(value for name, value in values.items() if name != "outputs"):
+    elif any(value for name, value in values.items() if name not in ("outputs", "apply", "branch")):
         raise UserError("--resume keeps the run's command and options", "to change them, use --failed and a new --each")
     if failed is not None and options.each_chunk:
         raise UserError("--failed cannot list the parts of --each-chunk", "omit it, and retry them with --resume")
     is_waiting = not detach and not options.cron
     _check_delivery(failed, unordered, is_waiting=is_waiting)
-    delivery = DeliveryOptions(
-        Destination(os.getcwd(), options.outputs), force, failed, unordered, as_json and is_waiting
-    )
+    destination = Destination(os.getcwd(), options.outputs)
+    change_target = _find_change_target(options.branch, apply=options.apply)
+    delivery = DeliveryOptions(destination, force, failed, unordered, as_json and is_waiting, change_target)
     with _open_scratch() as scratch:
         session = Session(get_client(socket), delivery, detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)
@@ -169,6 +177,9 @@ def exec_command(
 @click.option(
     "--output", "outputs", multiple=True, metavar="DIR", help="Write this --output directory of the run here."
 )
+@_apply_option
+@_branch_option
+@click.option("--no-files", is_flag=True, help="Only print. Write no files, and deliver no changes.")
 @_failed_option
 @_force_option
 @_unordered_option
@@ -181,6 +192,9 @@ def output_command(
     as_json: bool,
     follow: bool,
     outputs: tuple[str, ...],
+    apply: bool,
+    branch: str | None,
+    no_files: bool,
     failed: Path | None,
     force: bool,
     unordered: bool,
@@ -198,7 +212,11 @@ def output_command(
     from coterie.features.exec.session import Session
 
     _check_delivery(failed, unordered, is_waiting=True)
-    delivery = DeliveryOptions(Destination(os.getcwd(), parse_outputs(outputs)), force, failed, unordered, as_json)
+    destination = Destination(os.getcwd(), parse_outputs(outputs))
+    change_target = _find_change_target(branch, apply=apply)
+    if no_files and (outputs or change_target):
+        raise UserError("--no-files cannot be combined with --output, --apply or --branch", "omit one")
+    delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
     with _open_scratch() as scratch:
         session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
         code = session.read(target, follow=follow)
@@ -215,6 +233,16 @@ def _open_scratch() -> Generator[Path]:
         raise
     except OSError as error:
         raise UserError(f"cannot use {error.filename or 'a file'}: {error.strerror}") from None
+
+
+def _find_change_target(branch: str | None, *, apply: bool) -> "ChangeTarget | None":
+    if branch is None and not apply:
+        return None
+    if branch is not None and apply:
+        raise UserError("--apply and --branch cannot be combined", "use --branch, and merge the branches that you want")
+    from coterie.features.exec.changes.target import ChangeTarget
+
+    return ChangeTarget.find(branch)
 
 
 def _check_delivery(failed: Path | None, unordered: bool, *, is_waiting: bool) -> None:

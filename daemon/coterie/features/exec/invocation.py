@@ -8,12 +8,18 @@ from coterie_protocols.errors import UserError
 
 VERSION: Final = 2
 """Of the invocation, and thereby of the job's artifacts and saves. Version 1, of release 0.6.0, lacks the key."""
-_KEYS_SINCE_VERSION_2: Final = ("version", "state", "has_stdin", "has_rows", "has_requirements", "aliases")
+_KEYS_SINCE_VERSION_2: Final = (
+    *("state", "has_stdin", "has_rows", "has_requirements", "aliases"),
+    *("has_changes", "has_repository", "secrets"),
+)
 STEP: Final = "command"
 """The ID of the only job, or of the map."""
 INVOCATION_VARIABLE: Final = "COTERIE_EXEC"
 SEED_ARTIFACT: Final = "command.seed"
 STDIN_ARTIFACT: Final = "command.stdin"
+BASE_ARTIFACT: Final = "command.base"
+CHANGE_FILE: Final = ".coterie-change.zip"
+"""The name under which a try's change is among its files."""
 STDIN_MEMBER: Final = "stdin/data"
 WARNINGS_OUTPUT: Final = "warnings"
 """The job's output with what the user must know at the end, one warning in each line."""
@@ -43,16 +49,25 @@ class Invocation(NamedTuple):
     has_requirements: bool = False
     aliases: Mapping[str, str] = {}
     """The paths in items that lead to an output directory on the user's machine, each with the directory's name."""
+    has_changes: bool = False
+    """Whether each try starts from a clean tree, and returns what it has changed."""
+    has_repository: bool = False
+    secrets: Sequence[str] = ()
+    """The variables whose values a change must not add."""
+
+    @property
+    def has_set_up(self) -> bool:
+        return bool(self.setup) or self.has_requirements
 
     @property
     def version(self) -> int:
         """The oldest version that can express it, so that as many machines as possible can run it."""
-        return 2 if self.state or self.has_stdin or self.has_rows or self.has_requirements or self.aliases else 1
+        return 2 if any(getattr(self, key) for key in _KEYS_SINCE_VERSION_2) else 1
 
     def encode(self) -> str:
         fields = {"version": self.version, **self._asdict()}
         if self.version == 1:
-            for key in _KEYS_SINCE_VERSION_2:
+            for key in ("version", *_KEYS_SINCE_VERSION_2):
                 del fields[key]
         return json.dumps(fields)
 

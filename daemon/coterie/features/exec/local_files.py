@@ -13,7 +13,9 @@ from zipfile import ZipFile
 
 from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.actions.source.git.committed_files import CommittedFiles
+from coterie.features.exec.changes.received import ReceivedChanges
 from coterie.features.exec.delivery_log import Claim, Delivered, DeliveryLog, list_delivered
+from coterie.features.exec.invocation import CHANGE_FILE
 from coterie.features.exec.options import is_in_git, is_within
 from coterie.features.exec.output_paths import name_output
 from coterie.features.exec.records import Destination
@@ -77,7 +79,17 @@ class LocalFiles:
     deliveries fails. Call `close` also after an error.
     """
 
-    def __init__(self, destination: Destination, force: bool, notes: DeliveryNotes | None = None) -> None:
+    def __init__(
+        self,
+        destination: Destination | None,
+        force: bool,
+        changes: ReceivedChanges | None = None,
+        notes: DeliveryNotes | None = None,
+    ) -> None:
+        """Without a `destination`, nothing is written."""
+        self._is_discarding = destination is None
+        self._changes = changes
+        destination = destination or Destination(".", ())
         self._top = Path(destination.directory)
         self._outputs = [path for path in destination.outputs if not os.path.isabs(path)]
         self._force = force
@@ -92,7 +104,7 @@ class LocalFiles:
         self.notes = notes or DeliveryNotes()
         self._elsewhere = {
             name_output(path): LocalFiles(
-                Destination(os.path.dirname(path), [os.path.basename(path)]), force, self.notes
+                Destination(os.path.dirname(path), [os.path.basename(path)]), force, notes=self.notes
             )
             for path in filter(os.path.isabs, destination.outputs)
         }
@@ -116,7 +128,7 @@ class LocalFiles:
         for entry, info in iter_entries(archive):
             with archive.open(info) as content:
                 name = self.write(entry, content, owner)
-            if not entry.is_directory:
+            if not entry.is_directory and name != CHANGE_FILE:
                 names.append(name)
         return names
 
@@ -126,6 +138,11 @@ class LocalFiles:
         `owner` is the number of the item or the batch that has written it, as the user counts them. Return the file's
         name, which has a suffix after a conflict.
         """
+        if self._is_discarding:
+            return entry.name
+        if entry.name == CHANGE_FILE and self._changes is not None and content is not None:
+            self._changes.add_change(content, owner)
+            return entry.name
         first, slash, rest = entry.name.partition("/")
         if (other := self._elsewhere.get(first)) is not None:
             other._top.mkdir(parents=True, exist_ok=True)

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 from coterie.client.member_slots import OLDER_RELEASES, count_member_slots
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import GIT_LABEL
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MemberDocument
@@ -36,6 +37,15 @@ def select_machines(
         names = ", ".join(member["name"] for member in matching)
         raise UserError(f"the machines that could run this have a release before 0.6.0: {names}", "upgrade one of them")
     return current
+
+
+def select_machines_with_git(machines: "Sequence[MemberDocument]") -> "list[MemberDocument]":
+    """Raise UserError if there are none."""
+    selected = [member for member in machines if GIT_LABEL in member["labels"]]
+    if not selected:
+        names = ", ".join(member["name"] for member in machines)
+        raise UserError(f"the machines that could run this lack Git: {names}", "install it, and restart their daemons")
+    return selected
 
 
 def count_slots(machines: "Sequence[MemberDocument]", labels: Sequence[str]) -> int:

@@ -15,6 +15,8 @@ def check_release(options: Options, outdated: str) -> None:
         raise UserError(f"--stdin cannot be used, because {problem}", "upgrade one of them, or put the input in a file")
     if options.requirements:
         raise UserError(f"--requirements cannot be used, because {problem}", "upgrade one of them, or use --setup")
+    if options.change_option:
+        raise UserError(f"{options.change_option} cannot be used, because {problem}", "upgrade one of them")
     if options.state:
         print_message(f"warning: {problem}")
         print_message("a stop loses the command's earlier output, and what it saves at shutdown; upgrade one of them")
@@ -30,6 +32,7 @@ def list_queue_options(options: Options, files: InputFiles) -> list[str]:
         "a second --each": len(options.each) > 1,
         "--each-file outside the project": files.outside,
         "--requirements": options.requirements and options.has_items,
+        options.change_option: options.change_option and options.has_items,
         **{f"{{{content}}}": content in ("#", "//") for _, content in placeholders},
     }
     return [name for name, is_used in uses.items() if is_used]

@@ -88,6 +88,8 @@ class Options:
     env_file: tuple[Path, ...] = ()
     secret_file: tuple[Path, ...] = ()
     no_cache: bool = False
+    apply: bool = False
+    branch: str | None = None
 
     @classmethod
     def parse(cls, values: Mapping[str, Any]) -> "Options":
@@ -119,6 +121,13 @@ class Options:
     def has_items(self) -> bool:
         return bool(self.item_options)
 
+    @property
+    def change_option(self) -> str:
+        """The option that asks for changes, if any."""
+        if self.branch is not None:
+            return "--branch"
+        return "--apply" if self.apply else ""
+
     def check(self) -> None:
         """Raise UserError."""
         if not self.arguments:
@@ -130,6 +139,8 @@ class Options:
             raise UserError("--chunk-size applies to --each-chunk", "add that, or omit it")
         if self.each_chunk and self.cron is not None:
             raise UserError("--each-chunk cannot be scheduled", "divide the file with `split`, and use --each-file")
+        if self.change_option:
+            self._check_changes()
         if self.cron is not None and not self.name:
             raise UserError("--cron needs --name", "for example: --name prices")
         if self.name is not None and not re.fullmatch(STATE_NAME_PATTERN, self.name):
@@ -141,6 +152,17 @@ class Options:
         if not self.has_items and (self.jobs or self.rate or self.batch_size or self.max_failures):
             names = "--jobs, --rate, --batch-size and --max-failures"
             raise UserError(f"{names} apply to items", "add --each or --each-file")
+
+    def _check_changes(self) -> None:
+        option = self.change_option
+        if self.cron is not None:
+            hint = "schedule a workflow that opens a pull request: see docs/guides/scheduled-pull-requests.md"
+            raise UserError(f"{option} cannot be scheduled, because no command would wait for its changes", hint)
+        if self.state or self.batch_size:
+            other = "--state" if self.state else "--batch-size"
+            raise UserError(
+                f"{option} starts each try from a clean tree, so it cannot be used with {other}", "omit one"
+            )
 
 
 def parse_directory(option: str, text: str) -> str:

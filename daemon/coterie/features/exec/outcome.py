@@ -7,8 +7,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
+from coterie.features.exec.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.invocation import SINGLE_ARTIFACT, WARNINGS_OUTPUT
 from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.features.exec.records import Destination
@@ -17,6 +19,7 @@ from coterie.formats.map_progress import TEXT_CHARS_MAX
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
+    from coterie.features.exec.changes.target import ChangeTarget
     from coterie.features.exec.delivery import Delivery, Failure
     from coterie.features.exec.local_files import DeliveryNotes, Notes
     from coterie.formats.documents import RunDocument
@@ -32,6 +35,8 @@ class DeliveryOptions:
     is_unordered: bool = False
     as_json: bool = False
     """Whether to print a record for each item of a list, instead of its output."""
+    change_target: "ChangeTarget | None" = None
+    writes_files: bool = True
     shown: ShownOutput = field(default_factory=ShownOutput)
     """What one command has printed while it ran, which its delivery must not repeat."""
 
@@ -61,9 +66,14 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
             from coterie.features.exec.delivery import Delivery
             from coterie.features.exec.local_files import LocalFiles
 
-            files = LocalFiles(options.destination, options.force)
-            failures = _deliver(Delivery(client, run["run"], artifacts, files, shown.stdout, scratch), shown)
+            changes = ReceivedChanges(options.change_target, scratch)
+            files = LocalFiles(options.destination if options.writes_files else None, options.force, changes)
+            delivery = Delivery(client, run["run"], artifacts, files, shown.stdout, scratch)
+            failures = _deliver(delivery, shown)
             has_all_files = report_files(files.notes, run)
+            changes.add_result(_describe_result(run))
+            with delivery.open():
+                has_all_files &= changes.deliver(delivery)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
@@ -80,6 +90,12 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         print_message("the command has stored no output; a retry also delivers any that was saved with its --state")
     _report_failures(run, failures)
     return 1
+
+
+def _describe_result(run: "RunDocument") -> ItemResult:
+    job = run["jobs"][0]
+    duration_s = seconds_between(job["started_at"], job["ended_at"])
+    return ItemResult(1, run["workflow"], run["status"] == "success", duration_s, run.get("run_attempt", 1))
 
 
 def _deliver(delivery: "Delivery", shown: ShownOutput) -> "list[Failure]":

@@ -3,6 +3,7 @@
 import os
 import threading
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -18,10 +19,12 @@ from coterie.features.exec.options import Options
 from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output, format_resume
 from coterie.features.exec.records import Destination, read_record, write_record
 from coterie.features.exec.watching import is_stopping, wait_for_run, wait_until_stopped
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
+    from coterie.features.exec.changes.target import ChangeTarget
     from coterie.features.exec.documents import ExecRunDocument
     from coterie.formats.documents import RunDocument
 
@@ -50,6 +53,7 @@ class Session:
     def _submit(self, options: Options) -> int:
         from coterie.features.exec.submission import Submission
 
+        submitted_ns = unix_ms() * 1_000_000
         submission = Submission(self.client, options, self.scratch)
         if self.delivery.list_options:
             submission.require_queue(self.delivery.list_options)
@@ -58,18 +62,23 @@ class Session:
             if self.delivery.failed_file is not None:
                 self.delivery.failed_file.write_bytes(b"")
             return 1 if self.detach or options.cron else 0
-        request = submission.upload()
+        with _hold_project(self.delivery.change_target):
+            request = submission.upload()
         if options.cron:
             return self._register(str(options.name), request)
         run = self.client.submit(request)
         if options.outputs:
             write_record(f"run {run['run']}", self.delivery.destination)
+        target = self.delivery.change_target
+        if target is not None:
+            target = target._replace(submitted_ns=submitted_ns, first_run=run["run"])
+            write_record(f"changes {run['run']}", target)
         state_name = options.name if options.state else None
         if self.detach:
             secure_inputs(self.client, run["run"], state_name)
         elif request["artifacts"]:
             threading.Thread(target=secure_inputs, args=(self.client, run["run"], state_name), daemon=True).start()
-        return self._finish(run)
+        return replace(self, delivery=replace(self.delivery, change_target=target))._finish(run)
 
     def _register(self, name: str, request: dict[str, Any]) -> int:
         registration = self.client.register({"name": name, "overlap": "skip", "submit": request})
@@ -92,8 +101,7 @@ class Session:
         if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
             wait_until_stopped(self.client, run)
             run = self.client.rerun(run["run"], {"failed": True, "job": STEP if _has_queue(run) else None})
-        delivery = replace(self.delivery, destination=self._find_destination(found))
-        return replace(self, delivery=delivery)._finish(run)
+        return replace(self, delivery=self._recall_delivery(found))._finish(run)
 
     def read(self, target: str | None, *, follow: bool) -> int:
         """Deliver a run. This changes nothing in the coterie, so Ctrl-C does not cancel the run either."""
@@ -101,13 +109,13 @@ class Session:
         run = wait_until_stopped(self.client, self.client.run(found["run"]))
         self._check_list_options(run)
         if _has_queue(run):
-            delivery = replace(self.delivery, destination=self._find_destination(found))
+            delivery = self._recall_delivery(found)
             return replace(self, delivery=delivery)._read_list(run, is_named=target is not None, follow=follow)
         if follow:
             run = wait_for_run(self.client, run["run"], self.delivery.shown)
         _require_finished(run)
         _introduce(run, is_named=target is not None)
-        delivery = replace(self.delivery, destination=self._find_destination(found))
+        delivery = self._recall_delivery(found)
         return conclude(self.client, run, delivery, self.scratch)
 
     def _read_list(self, run: "RunDocument", *, is_named: bool, follow: bool) -> int:
@@ -157,6 +165,26 @@ class Session:
             raise NotFound("this machine has not started a command yet", "name a run of `coterie list`, or a schedule")
         return found
 
+    def _recall_delivery(self, found: "ExecRunDocument") -> DeliveryOptions:
+        """Add what this user has asked for at the submission."""
+        if not self.delivery.writes_files:
+            return self.delivery
+        return replace(self.delivery, destination=self._find_destination(found), change_target=self._find_target(found))
+
+    def _find_target(self, found: "ExecRunDocument") -> "ChangeTarget | None":
+        named = self.delivery.change_target
+        record = read_record(f"changes {found['first_run']}") if found["is_own"] else None
+        if record is None:
+            return named and named._replace(first_run=found["first_run"])
+        from coterie.features.exec.changes.target import ChangeTarget
+
+        recorded = ChangeTarget(*record)
+        if named is None:
+            return recorded
+        if named.root == recorded.root:
+            return recorded._replace(prefix=named.prefix)
+        return named._replace(first_run=recorded.first_run)
+
     def _find_destination(self, found: "ExecRunDocument") -> Destination:
         if self.delivery.destination.outputs or not found["is_own"]:
             return self.delivery.destination
@@ -200,6 +228,18 @@ class Session:
             error.hint = f"the run continues; for its output: {format_output(run_id)} --follow"
             raise
         return deliver(run)
+
+
+def _hold_project(target: "ChangeTarget | None") -> AbstractContextManager[None]:
+    """The submitted tree must not have a part of another run's change."""
+    if target is None:
+        return nullcontext()
+    from coterie.features.exec.changes.submission import require_free_prefix
+    from coterie.features.exec.changes.transaction import lock_project
+
+    if target.prefix:
+        require_free_prefix(target)
+    return lock_project(Path(target.root))
 
 
 def _has_queue(run: "RunDocument") -> bool:

@@ -19,7 +19,14 @@ from coterie.features.exec.invocation import (
 from coterie.features.exec.item_selection import select_items
 from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.lists.input_files import InputFiles
-from coterie.features.exec.machines import count_slots, explain_batches, name_outdated, resolve_labels, select_machines
+from coterie.features.exec.machines import (
+    count_slots,
+    explain_batches,
+    name_outdated,
+    resolve_labels,
+    select_machines,
+    select_machines_with_git,
+)
 from coterie.features.exec.missing_files import warn_about_missing_files
 from coterie.features.exec.older_releases import check_release, list_queue_options
 from coterie.features.exec.options import Options
@@ -31,6 +38,7 @@ from coterie.features.exec.uploads import Uploads
 from coterie.features.exec.workflow import WorkflowBuilder
 from coterie.formats.generated_steps import name_project
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import GIT_LABEL
 from coterie_protocols.resources import parse_request
 
 if TYPE_CHECKING:
@@ -56,22 +64,28 @@ class Submission:
         members = client.members()["members"]
         labels = resolve_labels(members, options.on)
         machines = select_machines(members, labels, options.on)
-        self._slots = count_slots(machines, labels)
         self._outdated = name_outdated(machines)
+        check_release(options, self._outdated)
+        self._has_repository = bool(options.change_option) and os.path.exists(self._tree.root / ".git")
+        if self._has_repository:
+            machines = select_machines_with_git(machines)
+            labels.append(GIT_LABEL)
+        self._slots = count_slots(machines, labels)
         self._machine_count = len(machines)
         self._batch_reason = explain_batches(members, machines)
-        check_release(options, self._outdated)
         for option in list_queue_options(options, self._files):
             self.require_queue(option)
         if self._aliases:
             self.require_queue("an item with a full path to --output")
         if self._files.outside and options.cron:
             raise UserError("a schedule cannot have files outside the project", "copy them in, or use a volume")
+        if self._files.outside and options.change_option:
+            raise UserError(f"{options.change_option} cannot change files outside the project", "use --output")
         warn_about_discarded_state(options)
         secrets, self._secret_fields = _read_secrets(client, options)
         project = "" if options.no_cache else name_project(self._tree.root)
         self._builder = WorkflowBuilder(
-            self._build_invocation(), labels, secrets, options.name or "", _read_crons(options), project
+            self._build_invocation(secrets), labels, secrets, options.name or "", _read_crons(options), project
         )
 
     def require_queue(self, option: str) -> None:
@@ -80,7 +94,7 @@ class Submission:
         if self._batch_reason:
             raise UserError(f"{option} cannot be used, because {self._batch_reason}", "upgrade, or omit it")
 
-    def _build_invocation(self) -> Invocation:
+    def _build_invocation(self, secrets: Sequence[str]) -> Invocation:
         options = self._options
         env = read_environment(options.env, options.env_file)
         if "" in env:
@@ -100,6 +114,9 @@ class Submission:
             has_rows=options.has_rows,
             aliases=self._aliases,
             has_requirements=self._requirements is not None,
+            has_changes=bool(options.change_option),
+            has_repository=self._has_repository,
+            secrets=secrets if options.change_option else (),
         )
 
     def upload(self) -> dict[str, Any]:
@@ -169,6 +186,10 @@ class Submission:
         warn_about_missing_files(options, self._tree)
         if self._requirements is not None:
             append_to_source(self._uploads.source, [(REQUIREMENTS_FILE, "\n".join(self._requirements).encode())])
+        if self._has_repository:
+            from coterie.features.exec.changes.submission import send_repository  # slow to import
+
+            send_repository(self._uploads, self._files.inside, has_base=options.branch is not None)
         return in_tree
 
     def _upload_seed(self) -> str:

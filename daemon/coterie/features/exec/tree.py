@@ -238,9 +238,11 @@ def open_zip(path: Path) -> ZipFile:
     return ZipFile(path, "w", strict_timestamps=False)
 
 
-def append_to_source(tar: Path, files: Iterable[tuple[str, bytes]]) -> None:
+def append_to_source(tar: Path, files: Iterable[tuple[str, bytes | Path]]) -> None:
     with tarfile.open(tar, "a", format=tarfile.PAX_FORMAT) as archive:
         for name, content in files:
             entry = tarfile.TarInfo(name)
-            entry.size = len(content)
-            archive.addfile(entry, io.BytesIO(content))
+            with content.open("rb") if isinstance(content, Path) else io.BytesIO(content) as file:
+                entry.size = file.seek(0, os.SEEK_END)
+                file.seek(0)
+                archive.addfile(entry, file)

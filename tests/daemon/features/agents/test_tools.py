@@ -75,13 +75,14 @@ def add_failed_run(daemon: FakeDaemon, step: str = "unit tests") -> None:
 
 async def test_tool_descriptions_are_short():
     texts = [tool.model_dump_json(by_alias=True, exclude_none=True) for tool in (await list_tools()).values()]
-    assert len(texts) == 13
+    assert len(texts) == 16
     assert sum(map(len, texts)) < DESCRIPTION_CHARS_MAX
 
 
 async def test_read_only_server_has_no_mutating_tools():
     all_tools, read_only_tools = await list_tools(), await list_tools(read_only=True)
-    assert set(all_tools) - set(read_only_tools) == {"run_workflow", "rerun", "cancel_run", "run_in_job", "resume_job"}
+    mutating = {"run_workflow", "run_command", "create_branches", "rerun", "cancel_run", "run_in_job", "resume_job"}
+    assert set(all_tools) - set(read_only_tools) == mutating
     assert all(tool.annotations.read_only_hint for tool in read_only_tools.values())
     assert all(all_tools[name].annotations.destructive_hint for name in set(all_tools) - set(read_only_tools))
 

@@ -37,6 +37,10 @@ _EMPTY_ENV: Final[Mapping[str, str]] = {}
 class GitFailed(Exception):
     """A git command failed. The message is git's error output."""
 
+    def __init__(self, message: str, code: int | None = None) -> None:
+        super().__init__(message)
+        self.code = code
+
 
 async def git(
     *arguments: str,
@@ -115,7 +119,7 @@ def run_git(
     except FileNotFoundError:
         raise GitFailed("git is not installed") from None
     if result.returncode != 0:
-        raise GitFailed(_get_error_output(result))
+        raise GitFailed(_get_error_output(result), result.returncode)
     return os.fsdecode(result.stdout or b"")
 
 

@@ -36,6 +36,10 @@ _STRAYED: Final = (
     "an item reached --output through a directory or a path from --setup, so its machine sets up again, repeats the "
     "items that were running, and runs one at a time; to avoid that, use a path that begins with $GITHUB_WORKSPACE"
 )
+_LEFT_TREE: Final = (
+    "an item used a path from the set-up, which does not lead to its own files, so its machine sets up again, repeats "
+    "the items that were running, and runs one at a time; to avoid that, install the project in the command itself"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +112,8 @@ class Lane:
         for attempt, item in tries:
             self._receive_input(tree, lease, attempt["position"], item)
         if lease.request["step"] == Step.OPEN_GROUP:
-            self._reset(tree)
+            self._results.clear()
+            tree.empty_outputs()
         if lease.request["step"] == Step.CLOSE_GROUP:
             self._results.send_archive(tree.directory, tree.scan_outputs())
         for attempt, item in tries:
@@ -150,15 +155,12 @@ class Lane:
             size -= len(data)
             yield data
 
-    def _reset(self, tree: Tree) -> None:
-        self._results.clear()
-        tree.empty_outputs()
-
     def _run_try(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item) -> bool:
         """Return False if this executor cannot continue."""
         position = attempt["position"]
         if not lease.is_grouped:
-            self._reset(tree)
+            self._results.clear()
+            tree.begin_try(item.text)
         stdout = self._results.stdout
         offset = stdout.seek(0, os.SEEK_END)
         started_ms = time.time_ns() // 1_000_000
@@ -167,7 +169,7 @@ class Lane:
         if self._launcher.is_stopping:  # an interrupted command can exit with 0
             raise PilotGone
         if self._shared.trees.has_try_strayed():  # nothing tells which of those that were running
-            self._warn("checkout", _STRAYED)
+            self._warn("checkout", _LEFT_TREE if self._launcher.invocation.has_changes else _STRAYED)
             self._connection.send(FromExecutor.STRAYED)
             return False
         if ended.is_machines_fault:
@@ -205,6 +207,8 @@ class Lane:
                 lease.is_over = True
                 if len(lease.items) > 1:
                     self._connection.send(FromExecutor.SLOW, position=position)
+            if self._shared.trees.has_try_strayed():
+                return "it will be repeated"
             memory = self._shared.memory
             return f"it exceeded {memory.describe()}" if memory.is_exceeded(leader) else ""
 
@@ -227,7 +231,7 @@ class Lane:
         if is_result:
             self._results.keep(row, offset)
         if is_result and not lease.is_grouped:
-            scan = tree.scan_outputs()
+            scan = tree.collect(row.item)
             record = self._results.read_small(tree.directory, scan)
             row = record.row if record else self._results.send_archive(tree.directory, scan)[0]
             lease.is_over |= record is None

@@ -30,7 +30,8 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
     control = Connection(address)
     home = Path(os.environ["HOME"])
-    trees = Trees(invocation, Path.cwd(), home, temporary / ".coterie-lanes", is_serial=settings["is_serial"])
+    kind = _choose_trees(invocation)
+    trees = kind(invocation, Path.cwd(), home, temporary / ".coterie-lanes", is_serial=settings["is_serial"])
     launcher = Launcher(invocation)
     launcher.prepare()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -55,6 +56,14 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     for lane in lanes:
         lane.busy.acquire()  # its command gets its grace period, and it starts no other
     return 0
+
+
+def _choose_trees(invocation: Invocation) -> type[Trees]:
+    if not invocation.has_changes:
+        return Trees
+    from coterie.features.exec.executor.clean_trees import CleanTrees  # slow to import
+
+    return CleanTrees
 
 
 def _get_item_kind(invocation: Invocation) -> ItemKind:

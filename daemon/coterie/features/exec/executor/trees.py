@@ -19,6 +19,7 @@ from typing import Final
 from coterie.features.exec.executor.tripwire import Tripwire
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.left_behind import ChangeFinder
+from coterie.features.exec.job.removal import remove_path
 from coterie.features.items.plan import InputFile
 from coterie.formats.file_archive import Scan, escape_name, scan_outputs
 from coterie_protocols.errors import format_truncated_list
@@ -36,7 +37,7 @@ class Trees:
         self._source = source
         self._home = home
         self._lanes_dir = lanes_dir
-        self._is_shared = is_serial or not (invocation.outputs or invocation.has_input_files)
+        self._is_serial = is_serial
         self._outputs = {os.path.normpath(f"{invocation.directory}/{name}") for name in invocation.outputs}
         self._directories: list[str] = []
         """Those of the checkout, parents first."""
@@ -53,9 +54,16 @@ class Trees:
         self.touched_inputs: set[str] = set()
         """Placing these was not a change by the command."""
 
-    def prepare_set_up(self) -> None:
+    @property
+    def _is_shared(self) -> bool:
+        return self._is_serial or not (self.invocation.outputs or self.invocation.has_input_files)
+
+    def _create_outputs(self) -> None:
         for name in self._outputs:
             (self._source / name).mkdir(parents=True, exist_ok=True)
+
+    def prepare_set_up(self) -> None:
+        self._create_outputs()
         pending = [] if self._is_shared else ["."]
         while pending:
             self._directories.append(pending.pop())
@@ -78,6 +86,12 @@ class Trees:
             for name, is_directory in entries
             if not (is_directory and name in real)
         ]
+        self._note_set_up_outputs()
+        self._checkout = Tree(self, self._source, self._home)
+        if not self._is_shared:
+            self._set_tripwires(self._outputs)
+
+    def _note_set_up_outputs(self) -> None:
         made = scan_outputs(self._source / self.invocation.directory, self.invocation.outputs).entries
         self.output_directories += (entry.name for entry in made if entry.is_directory)
         if files := [escape_name(entry.name) for entry in made if not entry.is_directory]:
@@ -85,9 +99,10 @@ class Trees:
                 f"--setup wrote files that do not come back, because each item starts with an empty output directory: "
                 f"{format_truncated_list(files)}"
             )
-        self._checkout = Tree(self, self._source, self._home)
-        for number, name in enumerate(() if self._is_shared else self._outputs):
-            _remove(self._source / name)
+
+    def _set_tripwires(self, names: Iterable[str]) -> None:
+        for number, name in enumerate(names):
+            remove_path(self._source / name)
             self._tripwires.append(Tripwire(self._source / name, self._lanes_dir / f"stray-{number}"))
 
     @property
@@ -150,14 +165,22 @@ class Tree:
         self.directory = top / trees.invocation.directory
         self.directory.mkdir(parents=True, exist_ok=True)
         self._outputs = [self.directory / name for name in trees.invocation.outputs]
-        self._changes = ChangeFinder(top, home, self.directory, self._outputs)
+        kept = [top] if trees.invocation.has_changes else self._outputs
+        self._changes = ChangeFinder(top, home, self.directory, kept)
         self._scanning = threading.Lock()
         self._next_scan_at = 0.0
         self._inputs: dict[str, tuple[InputFile, os.stat_result]] = {}
 
+    def begin_try(self, item: str) -> None:
+        self.empty_outputs()
+
+    def collect(self, item: str) -> Scan:
+        """Return the files of the try that has ended."""
+        return self.scan_outputs()
+
     def empty_outputs(self) -> None:
         for output in self._outputs:
-            _remove(output)
+            remove_path(output)
         for name in self._trees.output_directories:
             (self.directory / name).mkdir(parents=True, exist_ok=True)
 
@@ -192,8 +215,7 @@ class Tree:
             if twin := self._find_twin(item):
                 twin.unlink(missing_ok=True)
                 twin.symlink_to(path)
-        os.chmod(path, file.mode & 0o1777 | stat.S_IRUSR)
-        os.utime(path, ns=(file.mtime_ns, file.mtime_ns))
+        set_metadata(path, file)
         self._inputs[item] = file, path.stat()
 
     def remove_input(self, item: str) -> bool:
@@ -203,13 +225,13 @@ class Tree:
         file, before = self._inputs.pop(item)
         path = self.directory / item
         if file.pieces is not None and (twin := self._find_twin(item)):
-            _remove(twin)
+            remove_path(twin)
         try:
             after = path.stat()
         except OSError:
             return True
         if file.pieces is not None:
-            _remove(path)
+            remove_path(path)
         return (before.st_ino, before.st_size, before.st_mtime_ns) != (after.st_ino, after.st_size, after.st_mtime_ns)
 
     def list_warnings(self, *, is_last_chance: bool) -> list[str]:
@@ -232,19 +254,12 @@ def decompress(chunks: Iterable[bytes], path: Path) -> None:
             content.write(chunk)
 
 
+def set_metadata(path: Path, file: InputFile) -> None:
+    os.chmod(path, file.mode & 0o1777 | stat.S_IRUSR)
+    os.utime(path, ns=(file.mtime_ns, file.mtime_ns))
+
+
 def _replace_with_copy(path: Path) -> None:
     draft = path.with_name(f".coterie-{os.urandom(8).hex()}")
     shutil.copy2(path, draft)
     draft.replace(path)
-
-
-def _remove(path: Path) -> None:
-    if not path.is_dir() or path.is_symlink():
-        path.unlink(missing_ok=True)
-        return
-    try:
-        shutil.rmtree(path)
-    except (OSError, RecursionError):
-        from coterie.actions.sandbox.untrusted_files import remove_tree  # slow to import
-
-        remove_tree(path)

@@ -21,6 +21,7 @@ from coterie.features.exec.invocation import (
 )
 from coterie.formats.file_archive import (
     CHUNK_BYTES,
+    Scan,
     UnreadableContent,
     add_file,
     add_member,
@@ -56,10 +57,10 @@ def seed_state(invocation: Invocation) -> None:
     path.unlink()
 
 
-def store_result(invocation: Invocation, stdout_parts: Sequence[Path]) -> None:
+def store_result(invocation: Invocation, stdout_parts: Sequence[Path], scan: Scan | None) -> None:
     """Store one command's standard output and all the files that can be returned. Then raise UserError for the rest."""
     directory = Path(invocation.directory)
-    scan = scan_outputs(directory, invocation.outputs)
+    scan = scan or scan_outputs(directory, invocation.outputs)
     problems = scan.problems
     part_bytes = ask_runner("blob-bytes-max")
     with create_in_parts(SINGLE_ARTIFACT, "the output", part_bytes, choose_exchange_path, _store_part) as archive:

@@ -121,7 +121,8 @@ class Launcher:
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
             # A process that outlives the command could write while its files are packed, or into those of the next try.
-            if self.invocation.outputs and _kill_leftovers(process.pid):
+            returns_files = self.invocation.outputs or self.invocation.has_changes
+            if returns_files and _kill_leftovers(process.pid):
                 return ended._replace(has_left_writer=True)
             return ended
         finally:

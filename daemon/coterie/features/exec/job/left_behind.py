@@ -19,7 +19,7 @@ class _Version(NamedTuple):
 class ChangeFinder:
     """Compares the source tree and the home directory with what they were at its creation.
 
-    The command runs in `directory`. Changes in the `kept` directories are not lost.
+    The command runs in `directory`. Changes in the `kept` directories, which can include the source tree, are not lost.
     """
 
     def __init__(self, source: Path, home: Path, directory: Path, kept: Collection[Path]) -> None:
@@ -31,6 +31,8 @@ class ChangeFinder:
         self._home_before = self._scan_home()
 
     def _scan_source(self) -> dict[str, _Version]:
+        if str(self._source) in self._kept:
+            return {}
         return dict(_scan(self._source, self._kept, skips_hidden=False))
 
     def _scan_home(self) -> dict[str, _Version]:
@@ -69,7 +71,7 @@ def _scan(top: Path, omitted: Collection[str], *, skips_hidden: bool) -> Iterato
                 if not entry.is_dir(follow_symlinks=False):
                     status = entry.stat(follow_symlinks=False)
                     yield entry.path, _Version(status.st_ino, status.st_size, status.st_mtime_ns)
-                elif not _is_bookkeeping(entry):
+                elif not is_bookkeeping(entry.path):
                     pending.append(entry.path)
 
 
@@ -80,11 +82,12 @@ def _list_entries(directory: str) -> list[os.DirEntry[str]]:
         return []
 
 
-def _is_bookkeeping(directory: os.DirEntry[str]) -> bool:
+def is_bookkeeping(directory: str) -> bool:
     """Tools mark their caches with CACHEDIR.TAG. Only hidden ones count, because Cargo also marks its results."""
-    if directory.name in (".git", "__pycache__"):
+    name = os.path.basename(directory)
+    if name in (".git", "__pycache__"):
         return True
-    return directory.name.startswith(".") and os.path.exists(os.path.join(directory, "CACHEDIR.TAG"))
+    return name.startswith(".") and os.path.exists(os.path.join(directory, "CACHEDIR.TAG"))
 
 
 def _compare(before: dict[str, _Version], after: dict[str, _Version]) -> list[str]:

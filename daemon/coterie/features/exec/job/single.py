@@ -4,7 +4,7 @@ import os
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from coterie.engine.distributed.runner_commands import write_outputs
 from coterie.features.exec.invocation import WARNINGS_OUTPUT, Invocation
@@ -19,6 +19,11 @@ from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.retry_delays import compute_retry_delay
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, Marker
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.features.exec.changes.clean_tree import CleanTree
+    from coterie.features.exec.changes.tracker import ChangeTracker
+    from coterie.formats.file_archive import Scan
 
 _STOPPED: Final = Exit(1, "")
 
@@ -38,6 +43,8 @@ class SingleCommand:
         self._warnings: list[str] = []
         self._has_unknown_state = SOCKET_VARIABLE in os.environ and not self._invocation.state
         """Version 1 of the invocation does not say which directory is the state."""
+        self._tracker: ChangeTracker | None = None
+        self._tree: CleanTree | None = None
 
     def run(self) -> Exit:
         """Raise UserError or OSError."""
@@ -72,6 +79,8 @@ class SingleCommand:
             if number > 1:  # a new file, because the daemon could not tell a rewritten one from one that has grown
                 stdout.unlink()
                 stdout = tries / str(number)
+                if self._tree is not None:
+                    self._tree.reset()
                 if not self._has_unknown_state:
                     self._empty_outputs()
             with stdout.open("wb") as file:
@@ -79,7 +88,8 @@ class SingleCommand:
 
         ended = self._set_up_and_run(run_try)
         if not self._launcher.is_stopping:
-            store_output(self._invocation, [stdout])
+            scan = self._tracker.collect(self._tree) if self._tracker and self._tree else None
+            store_output(self._invocation, [stdout], scan)
         return ended
 
     def _run_with_state(self) -> Exit:
@@ -113,7 +123,7 @@ class SingleCommand:
             stdin = fetch_stdin(self._temporary)
         write_log(FIRST_LINE)
         try:
-            self._launcher.set_up()
+            self._set_up()
             changes = self._watch_files()
             ended = self._run_with_retries(run_try, stdin)
         finally:
@@ -127,7 +137,20 @@ class SingleCommand:
             self._warnings += changes.list_warnings()
         return ended
 
+    def _set_up(self) -> None:
+        if not self._invocation.has_changes:
+            self._launcher.set_up()
+            return
+        from coterie.features.exec.changes.tracker import ChangeTracker  # slow to import
+
+        self._tracker = ChangeTracker(self._invocation, Path.cwd(), self._temporary / ".coterie-originals")
+        self._launcher.set_up()
+        self._tracker.finish_set_up()
+        self._tree = self._tracker.adopt_checkout()
+
     def _watch_files(self) -> ChangeFinder | None:
+        if self._invocation.has_changes:
+            return ChangeFinder(Path.cwd(), self._home, self._launcher.directory, [Path.cwd()])
         kept = list(self._invocation.outputs)
         if self._invocation.state:
             kept.append(self._invocation.state)
@@ -151,8 +174,9 @@ class SingleCommand:
         return _STOPPED
 
 
-def store_output(invocation: Invocation, stdout_parts: Sequence[Path]) -> None:
-    if invocation.outputs or any(part.stat().st_size for part in stdout_parts):
+def store_output(invocation: Invocation, stdout_parts: Sequence[Path], scan: "Scan | None" = None) -> None:
+    """`scan` replaces the files of the output directories."""
+    if scan or invocation.outputs or any(part.stat().st_size for part in stdout_parts):
         from coterie.features.exec.job.files import store_result  # slow to import
 
-        store_result(invocation, stdout_parts)
+        store_result(invocation, stdout_parts, scan)

@@ -12,6 +12,7 @@ from coterie.cli.render.output import print_message
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import quote_segment
+from coterie.features.exec.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.items import encode_list
@@ -22,7 +23,7 @@ from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.outcome import DeliveryOptions, format_output, report_files
 from coterie.features.exec.watching import Display, wait_until_stopped
 from coterie.features.items.plan import ITEMS_MEMBER, VERSION, Item, name_list
-from coterie.features.items.records import Record, decode_record_untrusted, iter_frames_untrusted
+from coterie.features.items.records import Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -39,7 +40,8 @@ class ListDelivery:
         self._route = f"/v1/lists/{quote_segment(run)}/{STEP}"
         self._stack = ExitStack()
         self._stdout = options.shown.stdout
-        self._files = LocalFiles(options.destination, options.force)
+        self._changes = ReceivedChanges(options.change_target, scratch)
+        self._files = LocalFiles(options.destination if options.writes_files else None, options.force, self._changes)
         self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
         self._writer = ResultWriter(client, self._route, self._files, self._stdout, scratch, as_json=options.as_json)
         self._display = Display(client, options.shown)
@@ -115,6 +117,7 @@ class ListDelivery:
             for record in records:
                 self._display.clear()
                 self._writer.write(record)
+                self._changes.add_result(_describe_result(record.row))
                 if record.row.error:
                     self._failures.add(record.row, None if self._options.as_json else self._writer.iter_stdout(record))
                 if self._is_interrupted:
@@ -148,6 +151,8 @@ class ListDelivery:
         has_all_files = self.report_files(run)
         order = self._order
         unfinished = self._total - (order.passed_count if order else 0)
+        if order is None or not order.replaced:
+            has_all_files &= self._changes.deliver(self._delivery)
         self._failures.print(run, unfinished)
         if order is not None and order.replaced:
             raise UserError(
@@ -185,3 +190,7 @@ class ListDelivery:
         with ZipFile(self._delivery.download(name_list(STEP))) as archive, archive.open(ITEMS_MEMBER) as lines:
             for line in lines:
                 yield Item.decode(line).text
+
+
+def _describe_result(row: Row) -> ItemResult:
+    return ItemResult(row.position + 1, row.item, not row.error, row.duration_ms / 1000, row.run_attempt)

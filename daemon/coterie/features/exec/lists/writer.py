@@ -14,6 +14,7 @@ from zipfile import ZipFile
 
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import quote_segment
+from coterie.features.exec.invocation import CHANGE_FILE
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.standard_output import StandardOutput
 from coterie.features.items.records import Part, Record, Row
@@ -71,7 +72,7 @@ class ResultWriter:
         for entry in row.files:
             name = self._files.write(entry, io.BytesIO(data[start : start + entry.size]), row.position + 1)
             start += entry.size
-            if not entry.is_directory:
+            if not entry.is_directory and name != CHANGE_FILE:
                 names.append(name)
         return names
 

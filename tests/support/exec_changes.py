@@ -1,0 +1,77 @@
+"""Takes a change through its submission, its job and its delivery, in this process and without a daemon."""
+
+import io
+import os
+import stat
+import subprocess
+import tempfile
+from contextlib import chdir
+from pathlib import Path
+from unittest.mock import Mock
+
+from coterie.actions.source.extraction import unpack_source
+from coterie.features.exec.changes.received import ItemResult, ReceivedChanges
+from coterie.features.exec.changes.target import ChangeTarget
+from coterie.features.exec.changes.tracker import ChangeTracker, ItemInput
+from coterie.features.exec.delivery import Delivery
+from coterie.features.exec.invocation import Invocation
+from coterie.system.wall_clock import unix_ms
+from support.exec_submission import Submitted
+from support.git_repository import ENVIRON
+
+
+def shell(directory: Path, script: str) -> str:
+    environment = {**os.environ, **ENVIRON}
+    return subprocess.check_output(["sh", "-ec", script], cwd=directory, env=environment).decode(errors="replace")
+
+
+def describe_tree(top: Path) -> dict[str, object]:
+    """Return the mode and the content of each file, link and directory, apart from `.git`."""
+    paths = (path for path in top.rglob("*") if ".git" not in path.relative_to(top).parts)
+    return {str(path.relative_to(top)): _describe(path) for path in paths}
+
+
+def _describe(path: Path) -> object:
+    if path.is_symlink():
+        return os.readlink(path)
+    return "directory" if path.is_dir() else (stat.S_IMODE(path.stat().st_mode), path.read_bytes())
+
+
+class ChangeRun:
+    """The tries of a list in `project`, which all use one lane. With a `prefix`, it creates branches."""
+
+    def __init__(self, project: Path, prefix: str = "", options: tuple[str, ...] = (), secrets=()) -> None:
+        self._top = Path(tempfile.mkdtemp(dir=project.parent))
+        self.target = ChangeTarget(str(project), prefix, (unix_ms() + 1) * 1_000_000, self._top.name)
+        with chdir(project):
+            submitted = Submitted([*(("--branch", prefix) if prefix else ("--apply",)), *options, "true"])
+        self._artifacts = submitted.artifacts
+        invocation = Invocation.decode(submitted.jobs["command"]["steps"][-1]["env"]["COTERIE_EXEC"])
+        checkout = self._top / "checkout"
+        unpack_source(project.parent / "source.tar", checkout)
+        self._tracker = ChangeTracker(invocation._replace(secrets=secrets), checkout, self._top / "storage")
+        shell(checkout, invocation.setup)
+        self._tracker.finish_set_up()
+        self._tree = self._tracker.create_tree(self._top / "lane")
+        self.changes: list[bytes | None] = []
+        self.problems: list[str] = []
+
+    def run(self, script: str, item: str = "") -> str:
+        self._tree.reset()
+        output = shell(self._tree.top, script)
+        scan = self._tracker.collect(self._tree, ItemInput(item) if item else None)
+        self.problems += scan.problems
+        self.changes.append((self._tree.top / scan.entries[-1].name).read_bytes() if scan.entries else None)
+        return output
+
+    def deliver(self, failed: tuple[int, ...] = ()) -> bool:
+        scratch = Path(tempfile.mkdtemp(dir=self._top))
+        received = ReceivedChanges(self.target, scratch)
+        for number, change in enumerate(self.changes, 1):
+            received.add_result(ItemResult(number, f"task {number}", number not in failed, 1.0, 1))
+            if change is not None:
+                received.add_change(io.BytesIO(change), number)
+        client = Mock()
+        client.artifacts.return_value = {"artifacts": [{"name": name} for name in self._artifacts]}
+        client.artifact = lambda _, name: [self._artifacts[name]]
+        return received.deliver(Delivery(client, "run", set(), Mock(), Mock(), scratch))
