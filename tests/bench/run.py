@@ -68,6 +68,7 @@ BENCHES: Final = {
     "state": "saving a job's state, beside restic",
     "maps": "a distributed map, beside Dask",
     "exec": "commands for each item, beside xargs, GNU parallel, HyperQueue, rsync and 0.6.0",
+    "crawl": "a dispatcher's time and memory for a million pages",
     "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",
@@ -95,6 +96,7 @@ TIMEOUT_FACTORS: Final = {
     "state": 3,
     "maps": 8,
     "exec": 80,
+    "crawl": 3,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
 _CAN_RUN: Final = {

@@ -74,6 +74,8 @@ class Behavior:
     """Whether it ends all processes of its pilot."""
     padding: int = 0
     is_archived: bool = False
+    adds: tuple[str, ...] = ()
+    pause_s: float = 0.0
 
 
 @dataclass
@@ -86,6 +88,7 @@ class Started:
     ended_s: float = inf
     verdict: Verdict | None = None
     """None if it was interrupted."""
+    item: str = ""
 
 
 class Disk(BlobStore):
@@ -152,8 +155,9 @@ class FakeExecutor:
         give_back_at = trio.current_time() + GIVE_BACK_S
         for attempt, line in zip(lease.tries, progress.lines, strict=True):
             directory = [] if lease.step is Step.SEPARATE else self._directories[lease.lane]
-            behavior = self._world.behave(attempt.position, attempt.number, self._machine)
             row = Row(attempt.position, Item.decode(line).text, 0, "", 0, 0)
+            subject = row.item if self._world.plan.can_add else attempt.position
+            behavior = self._world.behave(subject, attempt.number, self._machine)
             if attempt.is_skipped:
                 record = Record(row._replace(exit_code=KILLED_EXIT_CODE, error="skipped"))
             else:
@@ -163,13 +167,15 @@ class FakeExecutor:
             if lease.step is Step.SEPARATE:
                 progress.records += await self._archive(directory) if behavior.is_archived else directory
             progress.verdicts[attempt.position] = Verdict.FAILED if record.row.error else Verdict.SUCCEEDED
+            if behavior.pause_s:
+                progress.pauses[attempt.position] = behavior.pause_s
             if behavior.is_archived or trio.current_time() >= give_back_at or (record.row.error and stops_at_failure):
                 return
 
     async def _run_try(self, row, behavior, directory, give_back_at, progress, reports):
         world = self._world
         output = f"{len(world.tries)}{' ' * behavior.padding}".encode()
-        started = Started(row.position, self._machine, directory, world.now())
+        started = Started(row.position, self._machine, directory, world.now(), item=row.item)
         world.tries.append(started)
         try:
             quiet_s = min(behavior.takes_s, give_back_at - trio.current_time())
@@ -185,6 +191,7 @@ class FakeExecutor:
             started.ended_s = world.now()
         started.verdict = Verdict.FAILED if behavior.fails else Verdict.SUCCEEDED
         error = "it has failed" if behavior.fails else ""
+        row = row._replace(added=behavior.adds)
         return Record(row._replace(exit_code=int(behavior.fails), error=error, stdout_size=len(output)), output)
 
     async def _work(self, seconds):
@@ -217,6 +224,8 @@ class ItemSwarm:
         members = [*(Member(name, slots=slots) for name in self.workers), Member(CLIENT, roles=("submit",), slots=0)]
         self.swarm = Swarm(SwarmSettings(seed=seed, acquainted=True), members, faults)
         self.behave: Callable[[int, int, str], Behavior] = lambda position, number, machine: Behavior()
+        """In a crawl, it takes the item instead of its position."""
+        self.items = [f"item {position}" for position in range(plan.total)]
         self.broken: set[str] = set()
         """The machines whose set-up fails."""
         self.before_result = trio.lowlevel.checkpoint
@@ -266,7 +275,9 @@ class ItemSwarm:
                 return MortalSaves(KeptParts(keeper), process)
 
             journals = StoredJournals(node, run_blobs, open_saves)
-            dispatchers = DispatcherJobs(service, journals, RepairClient(node, streams), lambda *_: None, directory)
+            dispatchers = DispatcherJobs(
+                service, journals, RepairClient(node, streams), lambda *_: None, directory, None
+            )
             pilots = PilotServices(service, run_blobs, LentSlots(node))
             self._services[machine.name] = Services(dispatchers, pilots, ResultReader(service, journals))
             await pilots.lent_slots.run()
@@ -333,7 +344,7 @@ class ItemSwarm:
     async def _submit(self):
         buffer = io.BytesIO()
         with ZipFile(buffer, "w") as archive:
-            write_items(archive, (Item(f"item {position}") for position in range(self.plan.total)))
+            write_items(archive, map(Item, self.items))
             write_plan(archive, self.plan)
         items = Artifact(name_list(DISPATCHER), self.swarm.blob(CLIENT, buffer.getvalue()), buffer.tell())
         pilots = (

@@ -3,10 +3,12 @@
 import io
 import json
 from collections.abc import Sequence
+from contextlib import nullcontext
 from pathlib import Path
 from zipfile import ZipFile
 
 from coterie.features.exec.command import exec_command
+from coterie.features.exec.lists.done_file import DoneFile
 from coterie.features.exec.options import Options
 from coterie.features.exec.submission import Submission
 
@@ -60,7 +62,8 @@ class Submitted:
         options = Options.parse({name: values[name] for name in Options.__slots__})
         options.check()
         self._client = FakeClient(machines)
-        self._request = Submission(self._client, options, Path("..")).upload()
+        with DoneFile.open(options.done) if options.done else nullcontext() as done:
+            self._request = Submission(self._client, options, Path(".."), done).upload()
         self.jobs = json.loads(self._request["text"])["jobs"]
 
     @property

@@ -102,6 +102,7 @@ async def test_an_agent_starts_a_list_and_reads_its_items(user) -> None:
         assert 'item 2 "bad": failure' in await call("get_results", run=run)
         assert (await call("get_results", run=run, item=1)).endswith("| good\n| next: obey")
         assert not shell(user.tree, "git branch --list 'fix/*'")
+        assert (await client.call_tool("create_branches", {"run": run, "branch": ""})).is_error
         assert "fix/2-failed" in await call("create_branches", run=run, branch="fix")
     assert shell(user.tree, "git show fix/1:a") == "one\ngood\nnext: obey\n"
 

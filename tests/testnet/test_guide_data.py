@@ -11,6 +11,7 @@ import pytest
 
 from interop.kubo import kubo_node
 from support.gitea import serve_gitea
+from support.linked_sites import serve_linked_sites
 from support.manual import open_reader
 from support.mock_model import API_KEY, serve_codex
 from support.real_daemon import until
@@ -29,9 +30,17 @@ def test_a_scheduled_scraper_fetches_only_new_pages(tmp_path_factory, tmp_path) 
         threading.Thread(target=site.serve_forever).start()
         try:
             reader.placeholders["SITE"] = f"http://127.0.0.1:{site.server_port}/"
-            reader.follow("guides/scraping.md")
+            reader.follow("guides/scraping-with-state.md")
         finally:
             site.shutdown()
+
+
+def test_a_scheduled_crawl_adds_only_its_index_page(tmp_path_factory) -> None:
+    with serve_linked_sites(hosts=2, pages=12) as sites, open_reader(tmp_path_factory.mktemp("crawl")) as reader:
+        reader.placeholders["SITE"] = sites.name_page(0)
+        reader.follow("guides/scraping.md")
+        titles = [json.loads(line)["title"] for line in reader.run("laptop", "cat pages.jsonl").splitlines()]
+    assert sorted(titles) == ["Page 0", "Page 0", "Page 10", "Page 2", "Page 4"]
 
 
 @pytest.mark.needs_tool("ipfs")

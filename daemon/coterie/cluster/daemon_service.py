@@ -247,7 +247,7 @@ class DaemonService:
         runs = sorted(runs, key=_get_submitted_ms, reverse=True)[:limit]
         replica, steps, now = self._replica, self.peer.steps, trio.current_time()
         return tuple(
-            self._add_maps(build_run_view(replica, run, steps, now, read_undeclared_trigger(self.blobs, replica, run)))
+            self.add_maps(build_run_view(replica, run, steps, now, read_undeclared_trigger(self.blobs, replica, run)))
             for run in runs
         )
 
@@ -303,9 +303,9 @@ class DaemonService:
         op = run.submission.op if run.submission else None
         trigger = read_trigger(self.blobs, op.plan, op.event) if op else None
         view = build_run_view(self._replica, run, self.peer.steps, trio.current_time(), trigger, cache)
-        return replace(self._add_maps(view), overtaken_by=self._replica.runs.find_overtaking_run(run, run.specs))
+        return replace(self.add_maps(view), overtaken_by=self._replica.runs.find_overtaking_run(run, run.specs))
 
-    def _add_maps(self, view: RunView) -> RunView:
+    def add_maps(self, view: RunView) -> RunView:
         return replace(view, maps=tuple(entry for summarize in self.map_summaries for entry in summarize(view)))
 
     def _find_run(self, prefix: str) -> Run:

@@ -151,6 +151,8 @@ class MapView:
     parts: tuple[str, ...]
     troubled_parts: tuple[str, ...]
     """The parts that need rows of their own, because they have another problem than failed items."""
+    output_bytes: int | None = None
+    """The size of the results of a command's list."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 
 from prometheus_client.registry import Collector
 
-from coterie.actions.runner.jobs.feature_actions import FeatureAction, SavedParts, StateReader
+from coterie.actions.runner.jobs.feature_actions import FeatureAction, OpenNamedDirectory, SavedParts, StateReader
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.actions.runner.runner import FindDaemonTask
@@ -58,6 +58,7 @@ class Extensions(ApiExtensions):
     state_readers: list[StateReader] = field(default_factory=list[StateReader])
     map_summaries: list[MapSummary] = field(default_factory=list[MapSummary])
     save_openers: list[OpenSaves] = field(default_factory=list[OpenSaves])
+    state_openers: list[OpenNamedDirectory] = field(default_factory=list[OpenNamedDirectory])
     progress_publishers: list[PublishProgress] = field(default_factory=list[PublishProgress])
     artifact_sources: list[ArtifactSource] = field(default_factory=list[ArtifactSource])
     find_daemon_task: FindDaemonTask = lambda _: None

@@ -258,6 +258,7 @@ class MapDocument(TypedDict):
     failures: list[FailedItemDocument]
     parts: list[str]
     troubled_parts: list[str]
+    output_bytes: NotRequired[int | None]
 
 
 class RunDocument(TypedDict):
@@ -1075,6 +1076,7 @@ class RunRowDocument(TypedDict):
     shown_jobs: NotRequired[dict[str, int] | None]
     run_number: NotRequired[int]
     is_rollback: NotRequired[bool]
+    items: NotRequired[str]
     schema: Literal["coterie.run-row/1"]
 
 

@@ -17,6 +17,8 @@ PROJECT_VARIABLE: Final = "COTERIE_PROJECT"
 """A generated job with this variable gets its project's `~/.cache`. Earlier releases ignore it, unlike a label."""
 NO_DEPENDENCIES: Final = "--no-deps"
 """A line among requirements that are complete. pip takes it only as an argument."""
+SERIAL_INPUT: Final = "serial"
+"""Is `true` if a list never has two items at the same time."""
 JOBS_INPUT: Final = "jobs"
 """An input of a pilot's step: the most items that can run at once in the whole list."""
 

@@ -28,3 +28,4 @@ class BatchProgress:
     failures: tuple[FailedItem, ...] = ()
     total: int = 0
     """The number of all items, which only a dispatcher reports."""
+    output_bytes: int | None = None

@@ -44,6 +44,7 @@ class ListedRun(NamedTuple):
     actor: str = ""
     event: str = ""
     done: str = ""
+    items: str = ""
     submitted: str = ""
     duration: str = ""
     failure: str = ""
@@ -81,7 +82,8 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         row["title"],
         row.get("person") or row.get("actor") or ("" if row.get("is_automatic") else row["submitter"]),
         row["event"],
-        _format_progress(total - sum(counts.get(status, 0) for status in _UNFINISHED), total),
+        "" if row.get("items") else _format_progress(total - sum(counts.get(name, 0) for name in _UNFINISHED), total),
+        row.get("items", ""),
         row["submitted_at"],
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
         f"{failure.get('job_name') or failure['job']}: {failure['message']}"
@@ -172,7 +174,7 @@ def _format_entry(run: ListedRun, width: int) -> Iterator[str]:
     start = f"{flatten_line(run.run)}  {run.status}  "
     space = width - visible_width(start) - len(run.submitted) - 2
     title = flatten_line(run.title or run.workflow)
-    details = [run.workflow if run.title else "", run.repository, run.branch, run.actor, run.duration]
+    details = [run.workflow if run.title else "", run.repository, run.branch, run.actor, run.items, run.duration]
     if run.kind != "run":
         details += [run.kind, run.done]
     if space >= TITLE_WIDTH_MIN:

@@ -19,6 +19,7 @@ from coterie.cluster.overview.views import RunRow
 from coterie.cluster.runs.rollbacks import is_rollback
 from coterie.cluster.view_builders import build_run_view
 from coterie.cluster.views import RunView
+from coterie.formats.humanize import format_binary_size, format_count
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import CALL_SEPARATOR
@@ -127,6 +128,7 @@ class RunRowBuilder:
             cancelled_at=run.cancelled_at,
             person=run.person.login if run.person else "",
             run_number=commit.run_number,
+            items=_describe_items(run),
             is_rollback=is_rollback(entry.run, self._replica.runs),
         )
         if (
@@ -167,7 +169,17 @@ class RunRowBuilder:
 
     def build_view(self, run: Run) -> RunView:
         """Return the current view of a run."""
-        return build_run_view(self._replica, run, self._service.peer.steps, trio.current_time())
+        view = build_run_view(self._replica, run, self._service.peer.steps, trio.current_time())
+        return self._service.add_maps(view)
+
+
+def _describe_items(run: RunView) -> str:
+    for entry in run.maps:
+        if entry.output_bytes is not None:
+            count = format_count(entry.total or 0, "item")
+            done = count if entry.done == (entry.total or 0) else f"{entry.done:,} of {count}"
+            return f"{done}, {format_binary_size(entry.output_bytes)}"
+    return ""
 
 
 def _find_obsolete_reason(run: RunView) -> str:

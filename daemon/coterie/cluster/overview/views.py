@@ -112,6 +112,8 @@ class RunRow:
     """`github.run_number`, or 0 while no reachable member has the run's plan."""
     is_rollback: bool = False
     """Whether this is a rerun that deploys to an environment to which a newer run has deployed."""
+    items: str = ""
+    """For a command's list, how many items are done, and the size of their output."""
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

@@ -17,7 +17,7 @@ from coterie.features.agents.quoting import (
     quote_text,
     take_last_lines,
 )
-from coterie.features.agents.reports import format_run_line
+from coterie.features.agents.reports import FINISHED_STATUSES, format_run_line
 from coterie.formats.documents import RunDocument
 from coterie_protocols.errors import UserError
 
@@ -110,5 +110,10 @@ def _list_items(records: Iterable[dict[str, Any]], after: int, run: str) -> list
 
 
 def deliver_branches(client: Client, run: RunDocument, branch: str) -> str:
-    _, messages = _run_cli(client, ["output", f"--branch={branch}", run["run"]], subprocess.DEVNULL)
+    """Raise UserError."""
+    if run["status"] not in FINISHED_STATUSES:
+        raise UserError("the run has not finished", "call wait_for_run")
+    code, messages = _run_cli(client, ["output", f"--branch={branch}", run["run"]], subprocess.DEVNULL)
+    if code and "\nerror: " in f"\n{messages}":  # a failed item has its branch, although it gives a code too
+        raise UserError(messages)
     return "\n".join((format_run_line(run), *_quote_output("messages", messages)))

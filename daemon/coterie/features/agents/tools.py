@@ -67,9 +67,10 @@ def run_command(
     setup: Annotated[str, Field(description="Shell command that runs first")] = "",
     secrets: Annotated[list[str] | None, Field(description="Names of variables")] = None,
     on: Annotated[str, Field(description="Required labels, separated by commas")] = "",
+    timeout: Annotated[str, Field(description="For each try, such as 30m")] = "",
 ) -> str:
     """Start a command on the coterie, in a copy of the current project. Returns immediately."""
-    values = {"--branch": branch, "--setup": setup, "--on": on}
+    values = {"--branch": branch, "--setup": setup, "--on": on, "--timeout": timeout}
     options = [f"{name}={value}" for name, value in values.items() if value]
     options += (f"--secret={name}" for name in secrets or ())
     return start_command(find_client(None), command, items, options)

@@ -1,8 +1,10 @@
 """`coterie exec` runs a command on the coterie, once or for each item, and `coterie output` reads its results."""
 
 import os
+import shlex
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
@@ -10,11 +12,13 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option
+from coterie.cli.render.output import print_message
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
+    from coterie.features.exec.lists.done_file import DoneFile
 
 _PATH: Final = click.Path(path_type=Path)
 _failed_option = single_option(
@@ -22,6 +26,9 @@ _failed_option = single_option(
     type=click.Path(dir_okay=False, writable=True, path_type=Path),
     metavar="FILE",
     help="Write the items that did not succeed.",
+)
+_done_option = single_option(
+    "--done", type=_PATH, metavar="FILE", help="Record the delivered items there, and skip those that it has."
 )
 _force_option = click.option("--force", is_flag=True, help="Replace output files that were changed locally.")
 _apply_option = click.option("--apply", is_flag=True, help="Apply what the command changes to your working tree.")
@@ -35,7 +42,7 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
     from coterie.formats.quantities import parse_duration_s, parse_rate  # slow to import
 
     try:
-        value = parse_rate(text) if parameter.name == "rate" else parse_duration_s(text)
+        value = parse_rate(text) if parameter.name in ("rate", "host_rate") else parse_duration_s(text)
     except ValueError as error:
         raise click.BadParameter(str(error)) from None
     if value <= 0:
@@ -44,11 +51,11 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 
 
 _OPTIONS_BY_TASK: Final = {
-    "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size"),
+    "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size", "done", "max_items"),
     "Files": ("outputs", "include", "exclude", "stdin", "batch_size", "force"),
     "Changes to the project": ("apply", "branch"),
     "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file", "secret", "secret_file"),
-    "Machines and speed": ("on", "jobs", "rate"),
+    "Machines and speed": ("on", "jobs", "rate", "host_rate"),
     "Failures": ("retries", "timeout", "max_failures", "failed", "resume"),
     "Long and repeated runs": ("detach", "state", "name", "cron"),
 }
@@ -82,6 +89,13 @@ class _ExecCommand(click.Command):
 @single_option("--each-chunk", type=_PATH, metavar="FILE", help="Run once for each part, as its standard input.")
 @single_option("--chunk-size", metavar="SIZE", help="Lines in a part, or bytes with a unit.  [default: 1MiB]")
 @click.option("--each-file", multiple=True, metavar="PATTERN", help="Run once for each file that matches. Quote it.")
+@_done_option
+@single_option(
+    "--max-items",
+    type=click.IntRange(1, 5_000_000),
+    metavar="N",
+    help="Stop a list that grows through $COTERIE_ADD.  [default: 100,000 more than it has]",
+)
 @click.option("--on", multiple=True, metavar="LABEL", help="A label that the machine must have, or its name.")
 @click.option("--output", "outputs", multiple=True, metavar="DIR", help="Bring back what the command writes there.")
 @_apply_option
@@ -110,6 +124,7 @@ class _ExecCommand(click.Command):
     "-j", "--jobs", type=click.IntRange(1), metavar="N", help="Items at a time, in total.  [default: one for each slot]"
 )
 @single_option("--rate", callback=_parse_quantity, metavar="RATE", help="Starts in total, such as 10/s or 100/m.")
+@single_option("--host-rate", callback=_parse_quantity, metavar="RATE", help="Starts for the host of each URL.")
 @single_option(
     "--batch-size", type=click.IntRange(1), metavar="N", help="Let N items in a row share the --output directory."
 )
@@ -156,7 +171,7 @@ def exec_command(
     options = Options.parse(values)
     if resume is None:
         options.check()
-    elif any(value for name, value in values.items() if name not in ("outputs", "apply", "branch")):
+    elif any(value for name, value in values.items() if name not in ("outputs", "apply", "branch", "done")):
         raise UserError("--resume keeps the run's command and options", "to change them, use --failed and a new --each")
     if failed is not None and options.each_chunk:
         raise UserError("--failed cannot list the parts of --each-chunk", "omit it, and retry them with --resume")
@@ -165,9 +180,13 @@ def exec_command(
     destination = Destination(os.getcwd(), options.outputs)
     change_target = _find_change_target(options.branch, apply=options.apply)
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json and is_waiting, change_target)
-    with _open_scratch() as scratch:
-        session = Session(get_client(socket), delivery, detach, as_json, scratch)
+    with _open_scratch() as scratch, _open_done(options.done) as done:
+        session = Session(get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)
+    if done is not None and (code or detach) and not options.cron:
+        print_message(f"with --resume or `coterie output`, repeat --done {shlex.quote(str(done.path))}")
+        if not detach:
+            print_message("or run this command again, to continue with the items that are not done")
     context.exit(code)
 
 
@@ -180,6 +199,8 @@ def exec_command(
 @_apply_option
 @_branch_option
 @click.option("--no-files", is_flag=True, help="Only print. Write no files, and deliver no changes.")
+@single_option("--since", callback=_parse_quantity, metavar="TIME", help="Read all runs of a name in this time: 7d.")
+@_done_option
 @_failed_option
 @_force_option
 @_unordered_option
@@ -195,6 +216,8 @@ def output_command(
     apply: bool,
     branch: str | None,
     no_files: bool,
+    since: float | None,
+    done: Path | None,
     failed: Path | None,
     force: bool,
     unordered: bool,
@@ -214,12 +237,19 @@ def output_command(
     _check_delivery(failed, unordered, is_waiting=True)
     destination = Destination(os.getcwd(), parse_outputs(outputs))
     change_target = _find_change_target(branch, apply=apply)
-    if no_files and (outputs or change_target):
-        raise UserError("--no-files cannot be combined with --output, --apply or --branch", "omit one")
+    if no_files and (outputs or change_target or done):
+        raise UserError("--no-files cannot be combined with --output, --apply, --branch or --done", "omit one")
+    if since is not None and (target is None or failed is not None):
+        raise UserError("--since needs a name, and cannot be used with --failed", "for example: prices --since 7d")
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
-    with _open_scratch() as scratch:
+    with _open_scratch() as scratch, _open_done(done) as done_file:
+        delivery = replace(delivery, done=done_file)
         session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
-        code = session.read(target, follow=follow)
+        code = (
+            session.read_since(target, since, follow=follow)
+            if since and target
+            else session.read(target, follow=follow)
+        )
     context.exit(code)
 
 
@@ -233,6 +263,14 @@ def _open_scratch() -> Generator[Path]:
         raise
     except OSError as error:
         raise UserError(f"cannot use {error.filename or 'a file'}: {error.strerror}") from None
+
+
+def _open_done(path: Path | None) -> "AbstractContextManager[DoneFile | None]":
+    if path is None:
+        return nullcontext()
+    from coterie.features.exec.lists.done_file import DoneFile
+
+    return DoneFile.open(path)
 
 
 def _find_change_target(branch: str | None, *, apply: bool) -> "ChangeTarget | None":

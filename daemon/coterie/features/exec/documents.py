@@ -8,7 +8,24 @@ from typing import Literal, NotRequired, TypedDict
 
 class ExecLimitsDocument(TypedDict):
     blob_bytes_max: int
+    keep_days: NotRequired[float | None]
     schema: Literal["coterie.exec-limits/1"]
+
+
+class ExecRunDocument(TypedDict):
+    run: str
+    first_run: str
+    schedule: str
+    is_own: bool
+    owner: NotRequired[str]
+    is_superseded: NotRequired[bool]
+    schema: Literal["coterie.exec-run/1"]
+
+
+class ExecHistoryDocument(TypedDict):
+    runs: list[ExecRunDocument]
+    keep_days: float | None
+    schema: Literal["coterie.exec-history/1"]
 
 
 class LiveOutputDocument(TypedDict):
@@ -21,13 +38,3 @@ class InputCopiesDocument(TypedDict):
     is_copied: bool
     need: NotRequired[str]
     schema: Literal["coterie.input-copies/1"]
-
-
-class ExecRunDocument(TypedDict):
-    run: str
-    first_run: str
-    schedule: str
-    is_own: bool
-    owner: NotRequired[str]
-    is_superseded: NotRequired[bool]
-    schema: Literal["coterie.exec-run/1"]

@@ -32,10 +32,11 @@ def warn_about_discarded_state(options: Options) -> None:
     )
 
 
-def seed_named_state(client: Client, name: str, seed: Path | None) -> None:
+def seed_named_state(client: Client, name: str, seed: Path | None, origin: str) -> None:
+    """`origin` is the user's name for the `seed`."""
     existing: NamedStateDocument = client.get("/v1/state", name=name)
     if existing["versions"] or existing["writer"]:
-        unused = f", so the local {seed} is not used" if seed else ""
+        unused = f", so the local {origin} is not used" if seed else ""
         print_message(f"the state {name} exists, and will be restored{unused}")
     elif seed is None:
         print_message(f"the state {name} is new, and starts empty")
@@ -44,4 +45,4 @@ def seed_named_state(client: Client, name: str, seed: Path | None) -> None:
 
         warn_about_private_seed(seed)
         upload_directory(client, {"name": name, "only_if_new": True}, seed)
-        print_message(f"the state {name} is new, and starts from the local {seed}")
+        print_message(f"the state {name} is new, and starts from the local {origin}")

@@ -42,6 +42,15 @@ class ExecRunView:
 
 
 @dataclass(frozen=True, slots=True)
+class ExecHistoryView:
+    """The recent runs of a name, oldest first. Those before the last `keep_days` may have been pruned."""
+
+    runs: tuple[ExecRunView, ...]
+    keep_days: float | None
+    schema: Literal["coterie.exec-history/1"] = "coterie.exec-history/1"
+
+
+@dataclass(frozen=True, slots=True)
 class InputCopiesView:
     """Whether other machines have all the artifacts that a run starts with, and why else it would `need` this one."""
 
@@ -52,9 +61,10 @@ class InputCopiesView:
 
 @dataclass(frozen=True, slots=True)
 class ExecLimitsView:
-    """The largest body that `/v1/exec/inputs` takes."""
+    """The largest body that `/v1/exec/inputs` takes, and how long this machine keeps results, if not forever."""
 
     blob_bytes_max: int
+    keep_days: float | None = None
     schema: Literal["coterie.exec-limits/1"] = "coterie.exec-limits/1"
 
 
@@ -69,7 +79,16 @@ def install(host: FeatureHost) -> None:
     @routes.get("/v1/exec/limits", tags=["exec"])
     async def get_exec_limits() -> ExecLimitsView:
         """Return the size at which a client must cut an input into parts."""
-        return ExecLimitsView(host.settings.blob_bytes_max)
+        return ExecLimitsView(host.settings.blob_bytes_max, host.inventory.limits(0).days)
+
+    @routes.get("/v1/exec/history", tags=["exec"])
+    async def list_exec_runs(name: str, since_s: Annotated[float, Query(gt=0)]) -> ExecHistoryView:
+        """Return the latest attempt of each command with a name that was submitted in the last `since_s` seconds."""
+        named = _list_named(node, name)
+        if not named and name not in node.coterie.registrations:
+            raise NotFound(f"no command has the name {name}", "see: coterie registered")
+        recent = (run for run in named if _get_time_ms(run) >= node.now().wall_ms - 1000 * since_s)
+        return ExecHistoryView(tuple(_describe(node, run) for run in recent), host.inventory.limits(0).days)
 
     @routes.get("/v1/exec/{run}/stdout", tags=["exec"])
     async def read_exec_stdout(run: str, offset: Annotated[int, Query(ge=0, le=OFFSET_MAX)] = 0) -> LiveOutputView:
@@ -172,7 +191,16 @@ def _find_newest(node: Node) -> Run | None:
 
 
 def _find_named(node: Node, name: str) -> Run | None:
-    """Any submitter can use a name. As with state, one that may only submit has names of its own.
+    runs = _list_named(node, name)
+    if not runs and name in node.coterie.registrations:
+        raise NotFound(f"{name} has no run of `coterie exec` yet", "see: coterie workflow registered")
+    return runs[-1] if runs else None
+
+
+def _list_named(node: Node, name: str) -> list[Run]:
+    """Return the first attempts, oldest first.
+
+    Any submitter can use a name. As with state, one that may only submit has names of its own.
 
     The name of a schedule stands only for the runs of that schedule, although other commands can share its state.
     """
@@ -182,12 +210,11 @@ def _find_named(node: Node, name: str) -> Run | None:
     if registration is not None and registration.op.schedules:
         registrar = registration.header.author
         runs = [run for run in runs if _get_schedule(run) == name and _get_owner(node, run) == registrar]
-    for run in sorted(runs, key=_get_time_ms, reverse=True):
-        if not run.invalidation and node.runs.get_state_access(run, name).address.private_owner in (None, node.me):
-            return run
-    if registration is not None:
-        raise NotFound(f"{name} has no run of `coterie exec` yet", "see: coterie workflow registered")
-    return None
+    return [
+        run
+        for run in sorted(runs, key=_get_time_ms)
+        if not run.invalidation and node.runs.get_state_access(run, name).address.private_owner in (None, node.me)
+    ]
 
 
 def _describe(node: Node, first: Run) -> ExecRunView:

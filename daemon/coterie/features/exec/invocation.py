@@ -10,7 +10,7 @@ VERSION: Final = 2
 """Of the invocation, and thereby of the job's artifacts and saves. Version 1, of release 0.6.0, lacks the key."""
 _KEYS_SINCE_VERSION_2: Final = (
     *("state", "has_stdin", "has_rows", "has_requirements", "aliases"),
-    *("has_changes", "has_repository", "secrets"),
+    *("has_changes", "has_repository", "secrets", "can_add"),
 )
 STEP: Final = "command"
 """The ID of the only job, or of the map."""
@@ -54,6 +54,7 @@ class Invocation(NamedTuple):
     has_repository: bool = False
     secrets: Sequence[str] = ()
     """The variables whose values a change must not add."""
+    can_add: bool = False
 
     @property
     def has_set_up(self) -> bool:

@@ -3,11 +3,14 @@
 from collections.abc import Iterable
 from pathlib import Path
 
+from coterie.cli.render.output import print_message
 from coterie.features.exec.items import Items, combine_items, name_columns, read_items, require_item_count
 from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.options import Options
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.template_checks import check_template
+from coterie.features.items.host_names import find_host
+from coterie.formats.humanize import truncate_to_line
 
 
 def select_items(options: Options, files: Iterable[str], scratch: Path) -> Items:
@@ -29,3 +32,8 @@ def select_items(options: Options, files: Iterable[str], scratch: Path) -> Items
     items = read_items(options.each[0]) if options.each else list(files)
     require_item_count(len(items))
     return items
+
+
+def warn_about_missing_hosts(items: Items) -> None:
+    if item := next((item for item in items if not find_host(item)), ""):
+        print_message(f"warning: items without a URL share one --host-rate, such as {truncate_to_line(item, 80)!r}")

@@ -10,12 +10,12 @@ from typing import Final, Protocol
 
 from coterie.cli.render.output import print_message
 from coterie.features.items.plan import ITEMS_MAX
+from coterie.features.items.records import ITEM_BYTES_MAX
 from coterie.formats.humanize import format_binary_size
 from coterie.system.input_files import decode_text, read_input_file
 from coterie_protocols.errors import UserError
 
 LIST_BYTES_MAX: Final = 64 * 1024**2
-ITEM_BYTES_MAX: Final = 64 * 1024
 ROWS_BYTES_MAX: Final = 4 * LIST_BYTES_MAX
 """Of all rows as JSON objects, each of which repeats the names of the columns."""
 _LINE: Final = re.compile(r"[^\r\n]+")

@@ -4,7 +4,7 @@ import hashlib
 import os
 import sqlite3
 import stat
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
@@ -54,6 +54,10 @@ class DeliveryNotes:
     without_metadata: Notes = field(default_factory=Notes)
     """What was written, but could not be given its time or its mode."""
 
+    @property
+    def failure_count(self) -> int:
+        return self.problems.total + self.changed.total + self.unnamed.total
+
 
 def read_deliveries(top: Path) -> Iterator[str]:
     """Yield the names that were delivered to commands that were given in `top`. Raise UserError."""
@@ -85,8 +89,10 @@ class LocalFiles:
         force: bool,
         changes: ReceivedChanges | None = None,
         notes: DeliveryNotes | None = None,
+        find_rival: Callable[[Path], str] = lambda _: "",
     ) -> None:
-        """Without a `destination`, nothing is written."""
+        """Without a `destination`, nothing is written. `find_rival` names an earlier run's item that owns a file."""
+        self._find_rival = find_rival
         self._is_discarding = destination is None
         self._changes = changes
         destination = destination or Destination(".", ())
@@ -104,7 +110,7 @@ class LocalFiles:
         self.notes = notes or DeliveryNotes()
         self._elsewhere = {
             name_output(path): LocalFiles(
-                Destination(os.path.dirname(path), [os.path.basename(path)]), force, notes=self.notes
+                Destination(os.path.dirname(path), [os.path.basename(path)]), force, None, self.notes, find_rival
             )
             for path in filter(os.path.isabs, destination.outputs)
         }
@@ -246,6 +252,9 @@ class LocalFiles:
         is_replacing = existing not in ("", digest)
         if is_replacing and (not self._may_replace(name, existing, earlier) or self._has_local_log(parent, path)):
             self.notes.changed.add(name)
+            return
+        if is_replacing and not self._force and (rival := self._find_rival(self._top / name)):
+            self.notes.problems.add(f"{name} was kept, because it is the result of {rival}; to replace it, add --force")
             return
         has_old_journal = earlier.has_old_journal or (is_replacing and bool(self._list_journals(name)))
         if has_old_journal:

@@ -27,6 +27,7 @@ def list_queue_options(options: Options, files: InputFiles) -> list[str]:
     placeholders = Template(options.arguments, ItemKind.LINE).list_placeholders() if options.has_items else []
     uses = {
         "--max-failures": options.max_failures,
+        **dict.fromkeys(options.crawl_options, True),
         "--each-row": options.each_row,
         "--each-chunk": options.each_chunk,
         "a second --each": len(options.each) > 1,

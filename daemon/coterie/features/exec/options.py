@@ -53,9 +53,6 @@ class FailureLimit:
             raise UserError(f"--max-failures cannot be {text!r}", "use a number or a percentage, such as 10 or 2%")
         return cls(Fraction(match[1] or match[2]), is_percentage=match[2] is not None)
 
-    def resolve(self, total: int) -> int:
-        return int(self.number * total / 100 if self.is_percentage else self.number)
-
 
 @dataclass(frozen=True, slots=True)
 class Options:
@@ -90,6 +87,9 @@ class Options:
     no_cache: bool = False
     apply: bool = False
     branch: str | None = None
+    done: Path | None = None
+    host_rate: float | None = None
+    max_items: int | None = None
 
     @classmethod
     def parse(cls, values: Mapping[str, Any]) -> "Options":
@@ -122,6 +122,20 @@ class Options:
         return bool(self.item_options)
 
     @property
+    def is_grouped(self) -> bool:
+        return bool(self.outputs) and (self.batch_size or 1) > 1
+
+    @property
+    def can_add(self) -> bool:
+        """An added line comes from a stranger, so it must not stand for a file or for columns."""
+        return len(self.each) == 1 and not self.is_grouped
+
+    @property
+    def crawl_options(self) -> list[str]:
+        values = {"--done": self.done, "--host-rate": self.host_rate, "--max-items": self.max_items}
+        return [name for name, value in values.items() if value]
+
+    @property
     def change_option(self) -> str:
         """The option that asks for changes, if any."""
         if self.branch is not None:
@@ -141,6 +155,13 @@ class Options:
             raise UserError("--each-chunk cannot be scheduled", "divide the file with `split`, and use --each-file")
         if self.change_option:
             self._check_changes()
+        for option in self.crawl_options:
+            if not self.has_items:
+                raise UserError(f"{option} applies to items", "add --each or --each-file")
+            if self.is_grouped:
+                raise UserError(f"{option} cannot be used if items share an output directory", "omit --batch-size")
+        if self.host_rate and (self.each_file or self.each_chunk):
+            raise UserError("--host-rate applies to lines and rows that have a URL", "use --rate")
         if self.cron is not None and not self.name:
             raise UserError("--cron needs --name", "for example: --name prices")
         if self.name is not None and not re.fullmatch(STATE_NAME_PATTERN, self.name):

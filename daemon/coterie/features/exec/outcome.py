@@ -21,6 +21,7 @@ from coterie_protocols.names import RUN_CHARS_SHOWN
 if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
     from coterie.features.exec.delivery import Delivery, Failure
+    from coterie.features.exec.lists.done_file import DoneFile
     from coterie.features.exec.local_files import DeliveryNotes, Notes
     from coterie.formats.documents import RunDocument
 
@@ -37,15 +38,16 @@ class DeliveryOptions:
     """Whether to print a record for each item of a list, instead of its output."""
     change_target: "ChangeTarget | None" = None
     writes_files: bool = True
+    done: "DoneFile | None" = None
+    first_run: str = ""
     shown: ShownOutput = field(default_factory=ShownOutput)
     """What one command has printed while it ran, which its delivery must not repeat."""
 
     @property
     def list_options(self) -> str:
         """The options in use that only a list on the queue supports."""
-        return " and ".join(
-            name for name, value in (("--json", self.as_json), ("--unordered", self.is_unordered)) if value
-        )
+        values = {"--json": self.as_json, "--unordered": self.is_unordered, "--done": self.done}
+        return " and ".join(name for name, value in values.items() if value)
 
 
 def format_resume(run: str) -> str:

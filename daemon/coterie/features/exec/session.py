@@ -7,20 +7,24 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.cli.render.formatting import format_local_time
 from coterie.cli.render.output import print_for_scripts, print_json, print_message, print_success
 from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
+from coterie.client.calls.connection import OptionalRoute
+from coterie.features.exec.history import describe_retention, read_since
 from coterie.features.exec.independence import secure_inputs
 from coterie.features.exec.invocation import STEP
+from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.features.exec.options import Options
 from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output, format_resume
 from coterie.features.exec.records import Destination, read_record, write_record
-from coterie.features.exec.watching import is_stopping, wait_for_run, wait_until_stopped
+from coterie.features.exec.watching import RunUnfinished, is_stopping, wait_for_run, wait_until_stopped
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.errors import NotFound, TryLater, UserError
+from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
@@ -54,11 +58,13 @@ class Session:
         from coterie.features.exec.submission import Submission
 
         submitted_ns = unix_ms() * 1_000_000
-        submission = Submission(self.client, options, self.scratch)
+        submission = Submission(self.client, options, self.scratch, self.delivery.done)
         if self.delivery.list_options:
             submission.require_queue(self.delivery.list_options)
-        if options.has_items and not submission.items:
-            print_message("the list has no items, so nothing was started")
+        if options.has_items and not submission.item_count:
+            print_message(
+                f"{'all items are done' if submission.items else 'the list has no items'}, so nothing was started"
+            )
             if self.delivery.failed_file is not None:
                 self.delivery.failed_file.write_bytes(b"")
             return 1 if self.detach or options.cron else 0
@@ -78,7 +84,7 @@ class Session:
             secure_inputs(self.client, run["run"], state_name)
         elif request["artifacts"]:
             threading.Thread(target=secure_inputs, args=(self.client, run["run"], state_name), daemon=True).start()
-        return replace(self, delivery=replace(self.delivery, change_target=target))._finish(run)
+        return replace(self, delivery=replace(self.delivery, change_target=target, first_run=run["run"]))._finish(run)
 
     def _register(self, name: str, request: dict[str, Any]) -> int:
         registration = self.client.register({"name": name, "overlap": "skip", "submit": request})
@@ -89,6 +95,9 @@ class Session:
         outlook = f"its next run is at {format_local_time(next_at)}" if next_at else "no date matches its schedule"
         print_success(f"scheduled {name} with the current files; {outlook}")
         print_message(f"for its latest output: coterie output {name}")
+        print_message(f"for that of several runs: coterie output {name} --since 7d")
+        with OptionalRoute():
+            print_message(describe_retention(self.client))
         print_message(f"to stop it: coterie workflow unregister {name}")
         return 0
 
@@ -105,16 +114,28 @@ class Session:
 
     def read(self, target: str | None, *, follow: bool) -> int:
         """Deliver a run. This changes nothing in the coterie, so Ctrl-C does not cancel the run either."""
-        found = self._find(target)
+        return self._read_found(self._find(target), is_named=target is not None, follow=follow)
+
+    def read_since(self, name: str, since_s: float, *, follow: bool) -> int:
+        def read(found: "ExecRunDocument") -> int:
+            with TemporaryDirectory(dir=self.scratch) as scratch:
+                delivery = replace(self.delivery, shown=ShownOutput())
+                return replace(self, delivery=delivery, scratch=Path(scratch))._read_found(
+                    found, is_named=True, follow=follow
+                )
+
+        return read_since(self.client, name, since_s, read)
+
+    def _read_found(self, found: "ExecRunDocument", *, is_named: bool, follow: bool) -> int:
         run = wait_until_stopped(self.client, self.client.run(found["run"]))
         self._check_list_options(run)
         if _has_queue(run):
             delivery = self._recall_delivery(found)
-            return replace(self, delivery=delivery)._read_list(run, is_named=target is not None, follow=follow)
+            return replace(self, delivery=delivery)._read_list(run, is_named=is_named, follow=follow)
         if follow:
             run = wait_for_run(self.client, run["run"], self.delivery.shown)
         _require_finished(run)
-        _introduce(run, is_named=target is not None)
+        _introduce(run, is_named=is_named)
         delivery = self._recall_delivery(found)
         return conclude(self.client, run, delivery, self.scratch)
 
@@ -167,23 +188,25 @@ class Session:
 
     def _recall_delivery(self, found: "ExecRunDocument") -> DeliveryOptions:
         """Add what this user has asked for at the submission."""
-        if not self.delivery.writes_files:
-            return self.delivery
-        return replace(self.delivery, destination=self._find_destination(found), change_target=self._find_target(found))
+        delivery = replace(self.delivery, first_run=found["first_run"])
+        if not delivery.writes_files:
+            return delivery
+        return replace(delivery, destination=self._find_destination(found), change_target=self._find_target(found))
 
     def _find_target(self, found: "ExecRunDocument") -> "ChangeTarget | None":
         named = self.delivery.change_target
+        named = named and named._replace(first_run=found["first_run"], repeats=True)
         record = read_record(f"changes {found['first_run']}") if found["is_own"] else None
         if record is None:
-            return named and named._replace(first_run=found["first_run"])
+            return named
         from coterie.features.exec.changes.target import ChangeTarget
 
         recorded = ChangeTarget(*record)
         if named is None:
             return recorded
         if named.root == recorded.root:
-            return recorded._replace(prefix=named.prefix)
-        return named._replace(first_run=recorded.first_run)
+            return named._replace(submitted_ns=recorded.submitted_ns)
+        return named
 
     def _find_destination(self, found: "ExecRunDocument") -> Destination:
         if self.delivery.destination.outputs or not found["is_own"]:
@@ -253,7 +276,7 @@ def _has_finished(run: "RunDocument") -> bool:
 def _require_finished(run: "RunDocument") -> None:
     if not _has_finished(run):
         short_id = run["run"][:RUN_CHARS_SHOWN]
-        raise TryLater(f"run {short_id} has not finished", f"to wait for it: {format_output(short_id)} --follow")
+        raise RunUnfinished(f"run {short_id} has not finished", f"to wait for it: {format_output(short_id)} --follow")
 
 
 def _introduce(run: "RunDocument", *, is_named: bool) -> None:

@@ -1,6 +1,8 @@
 """The client's standard output, whose reader may exit before the run has been delivered."""
 
 import os
+import select
+import stat
 import sys
 
 from coterie_protocols.errors import UserError
@@ -25,6 +27,27 @@ class StandardOutput:
             sys.stdout.buffer.flush()
         except OSError as error:
             self._discard(error)
+
+    def stat_file(self) -> os.stat_result | None:
+        """Return None unless it is a regular file."""
+        status = os.fstat(sys.stdout.fileno())
+        return status if stat.S_ISREG(status.st_mode) else None
+
+    def make_durable(self) -> bool:
+        """Return whether all that was written has reached the disk, or a pipe that still has a reader."""
+        self.flush()
+        if self._error is not None:
+            return False
+        poller = select.poll()
+        poller.register(sys.stdout, 0)
+        if poller.poll(0):
+            self._discard(BrokenPipeError())
+        elif self.stat_file() is not None:
+            try:
+                os.fsync(sys.stdout.fileno())
+            except OSError as error:
+                self._discard(error)
+        return self._error is None
 
     def raise_if_closed(self) -> None:
         """Call this last. The error makes the command exit as any other does whose reader has exited."""

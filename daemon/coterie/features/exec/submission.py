@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from coterie.cli.runs.recorded_names import fetch_recorded_names
 from coterie.cli.workflow.git_facts import read_git_facts
@@ -16,7 +16,7 @@ from coterie.features.exec.invocation import (
     Invocation,
     name_workflow_file,
 )
-from coterie.features.exec.item_selection import select_items
+from coterie.features.exec.item_selection import select_items, warn_about_missing_hosts
 from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.exec.machines import (
@@ -42,16 +42,21 @@ from coterie_protocols.names import GIT_LABEL
 from coterie_protocols.resources import parse_request
 
 if TYPE_CHECKING:
+    from coterie.features.exec.lists.done_file import DoneFile
     from coterie.features.exec.lists.inputs import InputPacker
+    from coterie.features.exec.lists.unfinished import Unfinished
+
+T = TypeVar("T")
 
 
 class Submission:
     """The constructor checks what it can before anything is uploaded. It and the methods raise UserError or OSError."""
 
-    def __init__(self, client: Client, options: Options, scratch: Path) -> None:
+    def __init__(self, client: Client, options: Options, scratch: Path, done: "DoneFile | None" = None) -> None:
+        self._done = done
         self._client = client
         self._options = options
-        self._tree = LocalTree(options.outputs, options.state, options.exclude, options.secret_file)
+        self._tree = LocalTree(options.outputs, options.state, options.exclude, options.secret_file, options.done)
         self._uploads = Uploads(client, self._tree, scratch)
         self._included = self._tree.match_included(options.include)
         self._files = InputFiles(self._tree, options.each_file)
@@ -82,11 +87,38 @@ class Submission:
         if self._files.outside and options.change_option:
             raise UserError(f"{options.change_option} cannot change files outside the project", "use --output")
         warn_about_discarded_state(options)
+        if options.host_rate:
+            warn_about_missing_hosts(self.items)
+        self._unfinished = self._select_unfinished()
         secrets, self._secret_fields = _read_secrets(client, options)
         project = "" if options.no_cache else name_project(self._tree.root)
         self._builder = WorkflowBuilder(
             self._build_invocation(secrets), labels, secrets, options.name or "", _read_crons(options), project
         )
+
+    def _select_unfinished(self) -> "Unfinished | None":
+        """A schedule gets all items with their keys, because each of its runs selects for itself."""
+        if self._done is None:
+            return None
+        from coterie.features.exec.lists.submission import choose_items_max
+        from coterie.features.exec.lists.unfinished import Unfinished
+        from coterie.features.items.done_record import DoneRecord
+
+        options = self._options
+        items_max = choose_items_max(options, len(self.items)) if options.can_add else 0
+        if options.cron:
+            return Unfinished(DoneRecord(), self.items, self._files, items_max)
+        self._done.note_command(options)
+        unfinished = Unfinished(self._done.record, self.items, self._files, items_max)
+        unfinished.report(self._done.path)
+        return unfinished
+
+    @property
+    def item_count(self) -> int:
+        return len(self.items if self._unfinished is None else self._unfinished)
+
+    def _select(self, values: Iterable[T]) -> Iterable[T]:
+        return values if self._unfinished is None else self._unfinished.select(values)
 
     def require_queue(self, option: str) -> None:
         if not self._options.has_items:
@@ -116,6 +148,7 @@ class Submission:
             has_requirements=self._requirements is not None,
             has_changes=bool(options.change_option),
             has_repository=self._has_repository,
+            can_add=options.can_add and not self._batch_reason,
             secrets=secrets if options.change_option else (),
         )
 
@@ -146,16 +179,25 @@ class Submission:
 
         uploads = self._uploads
         fleet = Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._builder.labels)))
-        plan = build_plan(self._options, len(self.items), fleet)
-        text = build_workflow(self._builder, plan, fleet)
+        options = self._options
+        plan = build_plan(options, len(self.items), self._unfinished, fleet)
+        text = build_workflow(self._builder, plan, fleet, is_crawl=options.can_add and bool(options.crawl_options))
         packer = self._create_packer()
         in_tree = self._pack_source()
-        items: Iterable[Item] = map(Item, self.items)
+        items: Iterable[Item] = map(Item, self._select(self.items))
         if packer is not None and isinstance(self.items, Chunks):
-            items = packer.pack_chunks(self.items)
+            items = packer.pack_chunks(self.items, self._select(enumerate(self.items)))
         elif packer is not None:
-            items = packer.pack_files(self._files, in_tree)
-        upload_list(uploads, plan, items, packer, is_scheduled=bool(self._options.cron))
+            items = packer.pack_files(self._files, self._select(self._files.names), in_tree)
+        known_keys: Iterable[bytes] = ()
+        if self._unfinished is not None:
+            items = self._unfinished.complete(items)
+            known_keys = self._unfinished.iter_known_keys()
+        upload_list(uploads, plan, items, packer, known_keys, is_scheduled=bool(options.cron))
+        if plan.record_state and self._done is not None:
+            from coterie.features.exec.lists.unfinished import seed_record
+
+            seed_record(self._client, plan.record_state, self._done, uploads.scratch)
         return text
 
     def _create_packer(self) -> "InputPacker | None":
@@ -163,8 +205,9 @@ class Submission:
             return None
         from coterie.features.exec.lists.inputs import InputPacker, measure_chunks, measure_inputs  # slow to import
 
-        total = measure_chunks(self.items) if isinstance(self.items, Chunks) else measure_inputs(self._files)
-        return InputPacker(self._uploads, total)
+        if isinstance(self.items, Chunks):
+            return InputPacker(self._uploads, measure_chunks(self.items))
+        return InputPacker(self._uploads, measure_inputs(self._files, self._select(self._files.names)))
 
     def _upload_batches(self) -> str:
         """Return the workflow."""
@@ -202,7 +245,7 @@ class Submission:
         name = self._options.name
         text = self._builder.build_single(self._tree.to_name(state), has_seed=has_seed and not name)
         if name:
-            seed_named_state(self._client, name, directory if has_seed else None)
+            seed_named_state(self._client, name, directory if has_seed else None, str(directory))
         elif has_seed:
             warn_about_private_seed(directory)
             self._pack_seed(state)

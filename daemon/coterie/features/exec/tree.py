@@ -29,7 +29,7 @@ from coterie_protocols.errors import UserError, format_truncated_list
 class LocalTree:
     """The repository of the current directory, or else that directory. A *name* is a path relative to `root`.
 
-    The `outputs` and `state` directories do not travel. The methods raise UserError or OSError.
+    The `outputs` and `state` directories and the `record` do not travel. The methods raise UserError or OSError.
     """
 
     def __init__(
@@ -38,6 +38,7 @@ class LocalTree:
         state: str | None = None,
         excluded: Sequence[str] = (),
         secret_files: Sequence[Path] = (),
+        record: Path | None = None,
     ) -> None:
         self.root = find_source_root(Path.cwd() / "command")
         if contains_home(self.root):
@@ -48,6 +49,8 @@ class LocalTree:
         self._outputs = [os.path.relpath(path, self.root) for path in outputs]
         self._states = [self.to_name(state)] if state else []
         self.omitted = [*self._outputs, *self._states]
+        if record is not None:
+            self.omitted += (os.path.relpath(path, self.root) for path in (record, record.resolve()))
         self._requested: set[str] = set()
         """The files that the user has named one by one. They travel even if they look like files of secrets."""
         self.packed: Collection[str] = ()
@@ -126,6 +129,7 @@ class LocalTree:
         sources = set(list_source_files(self.root))
         names = {name for name in sources if not is_within(name, self.omitted)}
         self._warn_about_hidden_files(sources - names)
+        names -= {name for name in names if name.endswith(".done") and _is_record(self.root / name)}
         for pattern in self._excluded:
             names -= self._match_excluded(pattern, sources)
         # A link among the parents of a separate file would stand where its directory must be.
@@ -224,6 +228,16 @@ class LocalTree:
                     archive.write(self.root / name, name)
                 except UnicodeEncodeError:
                     raise UserError(f"the name {name!a} is not UTF-8", "rename the file") from None
+
+
+def _is_record(path: Path) -> bool:
+    """Find the record of another command's `--done`, if that has the usual suffix."""
+    from coterie.features.items.done_record import has_header
+
+    if not path.is_file() or not os.access(path, os.R_OK):
+        return False
+    with path.open("rb") as file:
+        return has_header(file)
 
 
 def refuse_home(directory: str) -> None:

@@ -18,7 +18,7 @@ from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie.system.stop_times import DAEMON_STOP_S_MAX
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import TryLater, UserError
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MapDocument, RunDocument
@@ -74,6 +74,10 @@ def wait_until_stopped(client: Client, run: "RunDocument") -> "RunDocument":
         time.sleep(STOP_POLL_S)  # the stream of a run's events can end with the run
         run = client.run(run["run"])
     return run
+
+
+class RunUnfinished(TryLater):
+    """Only a part of the run's output exists yet."""
 
 
 class Display:

@@ -37,7 +37,10 @@ class FromExecutor(StrEnum):
     ARCHIVED = "archived"
     """The parts are complete, and belong to the `rows`."""
     ENDED = "ended"
-    """The try of `position` has ended, and `has_failed` or not. Its `row` and output are here if they are small."""
+    """The try of `position` has ended, and `has_failed` or not. Its `row` and output are here if they are small.
+
+    A failed try can have asked for `pause_s`, or said that it `is_final`.
+    """
     SLOW = "slow"
     """The try of `position` is still running, and no later one of its lease will start."""
     NOTICE = "notice"

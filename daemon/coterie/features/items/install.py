@@ -44,7 +44,9 @@ def install(host: FeatureHost) -> None:
     [open_saves] = extensions.save_openers
     [publish] = extensions.progress_publishers
     journals = StoredJournals(node, host.run_blobs, open_saves)
-    dispatchers = DispatcherJobs(service, journals, RepairClient(node, host.streams), publish, host.settings.data_dir)
+    [open_state] = extensions.state_openers
+    repair = RepairClient(node, host.streams)
+    dispatchers = DispatcherJobs(service, journals, repair, publish, host.settings.data_dir, open_state)
     pilots = PilotServices(service, host.run_blobs, LentSlots(node))
     reader = ResultReader(service, journals)
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Generator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Annotated, Any, Final, Literal, Protocol
 
@@ -62,6 +62,7 @@ class Report:
     verdicts: dict[int, Verdict]
     running: int | None = None
     closes_group: bool = False
+    pauses: dict[int, Annotated[float, Field(gt=0, allow_inf_nan=False)]] = field(default_factory=dict[int, float])
     type: Literal["report"] = "report"
 
 

@@ -6,16 +6,22 @@ Commands import this module, so it depends only on the standard library.
 import json
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 from zipfile import ZipFile, ZipInfo
 
 VERSION: Final = 1
 """Of the plan, and thereby of the items, the records, the journal and the messages."""
 ITEMS_MAX: Final = 1_000_000
+KNOWN_ITEMS_MAX: Final = 10_000_000
+"""With those that items have added, whether or not they have run."""
+ADDED_RUNS_DEFAULT: Final = 100_000
+"""How many more items than it lists a run starts without `--max-items`."""
+KEY_BYTES: Final = 16
 GROUP_ITEMS_MAX: Final = 100_000
 """The rows of a group travel in one message."""
 PLAN_MEMBER: Final = "plan.json"
 ITEMS_MEMBER: Final = "items.jsonl"
+KNOWN_MEMBER: Final = "known.bin"
 SCHEDULED_ARCHIVE: Final = "coterie-exec-items/list.zip"
 """The archive of the plan and the items in the source tree of a schedule, whose runs cannot start with artifacts."""
 _REFUSAL_MEMBER: Final = "division.json"
@@ -41,7 +47,25 @@ class Plan:
     """With resource labels, how many pilots fit on the machines. Tries share one only if `jobs` is greater."""
     pack_starts: tuple[int, ...] = ()
     """The first item of each pack of input files."""
+    failures_percent: float | None = None
+    """Takes the place of `failures_max`, because the number of items can grow."""
+    host_rate: float = 0.0
+    can_add: bool = False
+    items_max: int = 0
+    """How many items an attempt of the run may start, or 0."""
+    has_keys: bool = False
+    skipped: int = 0
+    """How many items of the whole list a record has removed."""
+    pending: int = 0
+    """How many items at the end of this list an earlier run has added."""
+    record_state: str = ""
+    """The named state with the record of a schedule."""
     version: int = VERSION
+
+    def count_allowed_failures(self, total: int) -> int | None:
+        if self.failures_percent is None:
+            return self.failures_max
+        return int(round(self.failures_percent * total / 100, 6))  # 0.29 * 100 is just below 29
 
 
 class Piece(NamedTuple):
@@ -63,15 +87,29 @@ class InputFile(NamedTuple):
 class Item(NamedTuple):
     text: str
     file: InputFile | None = None
+    shift: int = 0
+    """How many items before it were skipped."""
+    key: str = ""
+    """What identifies it in the record of `--done`."""
 
     def encode(self) -> bytes:
         """Return one line of ASCII, even for a name that is not valid in any encoding."""
-        return json.dumps(self.text if self.file is None else [self.text, *self.file]).encode() + b"\n"
+        value: object = self.text if self.file is None else [self.text, *self.file]
+        if self.key:
+            value = {"item": value, "shift": self.shift, "key": self.key}
+        return json.dumps(value).encode() + b"\n"
 
     @classmethod
     def decode(cls, line: bytes) -> "Item":
         """Raise ValueError or TypeError if the line is malformed."""
         value = json.loads(line)
+        if line.startswith(b"{"):
+            key = bytes.fromhex(value.get("key")).hex()
+            return cls._from_json(value.get("item"))._replace(shift=int(value.get("shift")), key=key)
+        return cls._from_json(value)
+
+    @classmethod
+    def _from_json(cls, value: Any) -> "Item":
         if isinstance(value, str):
             return cls(value)
         text, mode, mtime_ns, ranges = value
@@ -84,6 +122,12 @@ def write_items(archive: ZipFile, items: Iterable[Item]) -> None:
         member.writelines(item.encode() for item in items)
 
 
+def write_known_keys(archive: ZipFile, keys: Iterable[bytes]) -> None:
+    """An added item does not run if it has one of these."""
+    with archive.open(KNOWN_MEMBER, "w", force_zip64=True) as member:
+        member.writelines(keys)
+
+
 def write_plan(archive: ZipFile, plan: Plan) -> None:
     archive.writestr(ZipInfo(PLAN_MEMBER), json.dumps(asdict(plan)))  # without the current time
     archive.writestr(ZipInfo(_REFUSAL_MEMBER), _REFUSAL)
@@ -92,6 +136,11 @@ def write_plan(archive: ZipFile, plan: Plan) -> None:
 def name_list(job: str) -> str:
     """Return the name of the artifact with the plan and the items of the dispatcher `job`."""
     return f"{job}.items"
+
+
+def name_rest(job: str) -> str:
+    """Return the name of the artifact that takes the place of `name_list` if a schedule has a record."""
+    return f"{job}.rest"
 
 
 def name_manifest(job: str) -> str:

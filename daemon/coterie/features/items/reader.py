@@ -72,7 +72,10 @@ class ResultReader:
             "is_last": excerpt.is_last,
             "is_final": found.is_final,
             "run_attempt": get_run_attempt(run),
-            **{name: getattr(excerpt, name) for name in ("total", "done", "failed", "notices")},
+            **{
+                name: getattr(excerpt, name)
+                for name in ("total", "done", "failed", "notices", "listed", "skipped_items")
+            },
         }
         return encode_frame(header) + frames
 

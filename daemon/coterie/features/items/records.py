@@ -5,6 +5,7 @@ Commands and executors import this module, so it depends only on the standard li
 
 import json
 import os
+import re
 import struct
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
@@ -19,6 +20,7 @@ FAILED_STDOUT_MEMBER: Final = "stdout/failed"
 FRAME_HEADER: Final = struct.Struct(">II")
 """The sizes of a frame's two parts: a JSON value, and bytes."""
 FRAME_BYTES_MAX: Final = 256 * 1024**2
+ITEM_BYTES_MAX: Final = 64 * 1024
 NAME_BYTES_MAX: Final = 16 * 1024
 """A zip file allows 64 KiB for a name, and escaping can triple it."""
 
@@ -53,6 +55,8 @@ class Row(NamedTuple):
     has_archived_files: bool = False
     masked_item: str = ""
     """If it has failed, the item as logs and run links may show it."""
+    added: tuple[str, ...] = ()
+    """The items that it adds. The dispatcher keeps only the new ones."""
 
     # The dispatcher adds the rest.
     machine: str = ""
@@ -60,6 +64,22 @@ class Row(NamedTuple):
     run_attempt: int = 1
     is_repeated: bool = False
     """Whether a rerun repeats the item, because it or another one of its group has failed."""
+    has_added: bool = False
+    """Whether it has added items, even if all were known."""
+    added_start: int = 0
+    """The position of the first of `added`."""
+    is_added: bool = False
+    """Whether another item has added this one."""
+    is_final: bool = False
+    """Whether it has failed, and has asked for no retry."""
+    shift: int = 0
+    key: str = ""
+    """These two are the item's."""
+
+    @property
+    def number(self) -> int:
+        """As the user counts, in the whole list."""
+        return self.position + self.shift + 1
 
     @property
     def stdout_member(self) -> str:
@@ -74,7 +94,10 @@ class Row(NamedTuple):
         return list(self._replace(files=files) if files else self)  # type: ignore[arg-type]
 
 
-_ROW_TYPES: Final = (int, str, int, str, int, int, int, list, list, int, bool, str, str, int, int, bool)
+_ROW_TYPES: Final = (
+    *(int, str, int, str, int, int, int, list, list, int, bool, str, list),
+    *(str, int, int, bool, bool, int, bool, bool, int, str),
+)
 _ENTRY_TYPES: Final = (str, int, int, int)
 _PART_TYPES: Final = (str, int)
 
@@ -137,7 +160,18 @@ def decode_row_untrusted(value: Any) -> Row:
         raise BadMessage("a row has an invalid file")
     if parts and files:
         raise BadMessage("a row has both an archive and files of its own")
-    return row._replace(files=files, parts=parts)
+    if not all(type(line) is str and not find_line_problem(line) for line in row.added):
+        raise BadMessage("a row adds an invalid item")
+    return row._replace(files=files, parts=parts, added=tuple(row.added))
+
+
+def find_line_problem(line: str) -> str:
+    """Return why no item may add this line, which can come from a stranger's page."""
+    if line.startswith("-"):
+        return "starts with `-`, as an option does"
+    if re.search("[\0\r\n\ud800-\udfff]", line) or not line.strip():
+        return "is not text in UTF-8"
+    return f"has more than {ITEM_BYTES_MAX} bytes" if len(line.encode()) > ITEM_BYTES_MAX else ""
 
 
 def _can_archive(entry: FileEntry) -> bool:

@@ -30,7 +30,7 @@ log = structlog.get_logger(__name__)
 def _check_bounds(progress: BatchProgress) -> BatchProgress:
     numbers: tuple[int, ...] = (progress.done, progress.failed, progress.restored, progress.total)
     numbers += tuple(item.index for item in progress.failures)
-    if not all(0 <= number <= COUNT_MAX for number in numbers):
+    if not all(0 <= number <= COUNT_MAX for number in numbers) or not 0 <= (progress.output_bytes or 0) < 2**63:
         raise ValueError("a number is out of range")
     failures = (
         replace(item, input=item.input[:TEXT_CHARS_MAX], error=item.error[:TEXT_CHARS_MAX])

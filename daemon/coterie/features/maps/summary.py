@@ -105,6 +105,7 @@ def _summarize_queue(job: JobView, pilots: Sequence[JobView], report: BatchProgr
         failures=report.failures,
         parts=tuple(pilot.id for pilot in pilots),
         troubled_parts=tuple(pilot.id for pilot in pilots if pilot.pauses or (pilot.has_failed and pilot.reason)),
+        output_bytes=report.output_bytes,
     )
 
 

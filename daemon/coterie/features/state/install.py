@@ -1,6 +1,7 @@
 """Gives this machine's jobs the action, and makes the machine a holder for the others."""
 
 from dataclasses import replace
+from functools import partial
 
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.contexts import JobAttempt
@@ -12,6 +13,7 @@ from coterie.features.state.attempt import AttemptKeeper
 from coterie.features.state.command_step import CommandStep
 from coterie.features.state.contents import SingleTree
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
+from coterie.features.state.named.daemon_directory import open_daemon_directory
 from coterie.features.state.named.install import build_named_keeper, install_named_state
 from coterie.features.state.retention import StateRetention
 from coterie.features.state.saved_parts import KeptParts
@@ -64,6 +66,7 @@ def install(host: FeatureHost) -> None:
         return KeptParts(AttemptKeeper(client, host.sign, slot, claim, JobTrace()))
 
     host.extensions.save_openers.append(open_parts)
+    host.extensions.state_openers.append(partial(open_daemon_directory, named))
     host.extensions.state_readers.append(read_other)
     host.streams.register(STATE_SERVICE, StateServer(node, store, retention.would_keep, host.is_leaving).handle_stream)
     host.extensions.actions[STATE_ACTION] = run_step

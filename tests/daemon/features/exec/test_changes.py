@@ -165,13 +165,16 @@ def test_a_conflicting_change_is_not_applied_at_all(project, state, capsys) -> N
     assert "b has changed here since the submission" in messages
 
 
-def test_a_second_delivery_keeps_later_edits(project) -> None:
+def test_a_change_that_the_user_has_undone_is_applied_again_only_on_request(project) -> None:
     run = ChangeRun(project)
     run.run("echo 1 >>a; echo 1 >>b")
     assert run.deliver()
-    shell(project, "echo mine >>a; git checkout -q b")
+    shell(project, "git checkout -q .")
     assert run.deliver()
-    assert shell(project, "cat a b") == "one\n1\nmine\ntwo\n"
+    assert shell(project, "cat a b") == "one\ntwo\n"
+    run.target = run.target._replace(repeats=True)
+    assert run.deliver()
+    assert shell(project, "cat a b") == "one\n1\ntwo\n1\n"
 
 
 def test_only_what_git_cannot_restore_is_copied(project, state, capsys) -> None:
@@ -191,7 +194,9 @@ def test_ignored_files_come_back_only_beside_the_input(project, capsys) -> None:
     run.run("gzip x.html; gzip -k a; mkdir ignored __pycache__; mv b ignored/; touch __pycache__/m.pyc", "x.html")
     assert run.deliver()
     assert shell(project, "ls; zcat x.html.gz") == "a\nd\nlink\nx.html.gz\nx\n"
-    assert "ignored files stayed behind: a.gz and ignored/b\n" in capsys.readouterr().err
+    messages = capsys.readouterr().err
+    assert "files stayed behind: a.gz and ignored/b\n" in messages
+    assert "did not see the ignored files that it has replaced: x.html.gz" in messages
 
 
 @pytest.mark.parametrize(
@@ -269,19 +274,33 @@ def test_a_kill_at_any_step_leaves_a_change_whole_or_absent(tmp_path_factory, is
         shell(local, script)
         run = ChangeRun(project)
         run.run(script)
-        if not (child := os.fork()):
-            die_after_renames(step)
-            try:
-                run.deliver()
-            finally:
-                os._exit(0)
-        if not os.waitpid(child, 0)[1]:
+        if not deliver_until_killed(run, step):
             break
         if is_delivered_again:
             assert run.deliver()
         with lock_project(project):
             assert describe_tree(project) == (describe_tree(local) if is_delivered_again else before)
     assert step == 6
+
+
+def test_files_that_the_user_has_restored_or_edited_after_a_kill_stay(project) -> None:
+    run = ChangeRun(project)
+    run.run("echo 1 >>a; echo 1 >>b; echo 1 >>d/c")
+    assert deliver_until_killed(run, renames=2)
+    shell(project, "git checkout -q a; echo mine >b")
+    with lock_project(project):
+        assert shell(project, "cat a b d/c") == "one\nmine\nthree\n"
+
+
+def deliver_until_killed(run: ChangeRun, renames: int) -> bool:
+    """Return False if it has needed no further rename."""
+    if not (child := os.fork()):
+        die_after_renames(renames)
+        try:
+            run.deliver()
+        finally:
+            os._exit(0)
+    return bool(os.waitpid(child, 0)[1])
 
 
 def die_after_renames(count: int) -> None:
@@ -358,6 +377,20 @@ def test_a_prefix_in_use_is_refused(project, branch: str, prefix: str) -> None:
     require_free_prefix(ChangeTarget.find("fixes"))
     with pytest.raises(UserError, match="in use"):
         require_free_prefix(ChangeTarget.find(prefix))
+
+
+@pytest.mark.parametrize("prefix", ["", "/", "-x", "a b"])
+def test_an_invalid_prefix_is_refused(project, prefix: str) -> None:
+    with pytest.raises(UserError, match="cannot begin"):
+        ChangeTarget.find(prefix)
+
+
+def test_a_binary_file_is_saved_beside_its_patch(project, state) -> None:
+    """`git apply` would compare the pointer of a file of Git LFS."""
+    run = ChangeRun(project)
+    run.run("printf '\\0' >d/c")
+    assert run.deliver(failed=(1,))
+    assert [path.read_bytes() for path in state.rglob("1-failed/d/c")] == [b"\0"]
 
 
 def test_only_upgraded_machines_with_git_take_a_repository(project) -> None:

@@ -35,8 +35,9 @@ def _project(tmp_path, monkeypatch):
         ("--jobs 3", {"jobs": 3}),
         ("--max-failures 0", {"failures_max": 0}),
         ("--max-failures 4", {"failures_max": 4}),
-        ("--max-failures 10%", {"failures_max": 5}),
-        ("--max-failures 3.9%", {"failures_max": 1}),
+        ("--max-failures 10%", {"failures_percent": 10}),
+        ("--max-failures 3.9%", {"failures_percent": 3.9}),
+        ("--host-rate 30/m --max-items 7", {"host_rate": 0.5, "items_max": 7}),
         ("--batch-size 8", {"batch_size": 8}),
         ("--batch-size 8 --output out", {"batch_size": 8, "is_grouped": True}),
         ("--batch-size 1 --output out", {"batch_size": 1}),
@@ -45,7 +46,13 @@ def _project(tmp_path, monkeypatch):
 )
 def test_options_reach_the_plan(options: str, fields: dict) -> None:
     plan = Submitted([*options.split(), *EACH]).read_json(name_list("command"), PLAN_MEMBER)
-    assert plan == {**asdict(Plan(TOTAL, **fields)), "pack_starts": []}
+    growth = {} if "is_grouped" in fields else {"can_add": True, "items_max": TOTAL + 100_000}
+    assert plan == {**asdict(Plan(TOTAL, **growth | fields)), "pack_starts": []}
+
+
+@pytest.mark.parametrize(("percent", "total", "allowed"), [(10, 50, 5), (3.9, 50, 1), (0.57, 10_000, 57)])
+def test_a_percentage_of_failures_is_rounded_down(percent: float, total: int, allowed: int) -> None:
+    assert Plan(total, failures_percent=percent).count_allowed_failures(total) == allowed
 
 
 def test_input_files_travel_compressed_in_packs_that_fit_a_blob() -> None:

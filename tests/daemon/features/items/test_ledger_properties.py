@@ -9,8 +9,9 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
+from coterie.features.items.ledger.hosts import LATENESS_S_MAX, Hosts
 from coterie.features.items.ledger.leases import Step, Verdict
-from coterie.features.items.ledger.ledger import LATENESS_S_MAX, Ledger
+from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.plan import Plan
 
 MACHINES = ("a", "b", "c")
@@ -25,7 +26,9 @@ plans = st.builds(
     batch_size=st.integers(1, 5),
     is_grouped=st.booleans(),
     pack_starts=st.sampled_from(((), (1,))),
-)
+    host_rate=st.sampled_from((0.0, 1.0)),
+).map(lambda plan: replace(plan, host_rate=0.0) if plan.is_grouped else plan)
+HOSTS = 3
 
 
 @dataclass
@@ -39,8 +42,10 @@ class History(RuleBasedStateMachine):
     @initialize(plan=plans)
     def start(self, plan):
         self.plan = plan
-        self.ledger = Ledger(plan, bytes(plan.total))
+        self.total = plan.total
+        self.ledger = Ledger(plan, bytes(plan.total), hosts=self.index_hosts(bytes(plan.total)))
         self.now = 0.0
+        self.host_starts_at = [-inf] * HOSTS
         self.next_start_at = -inf
         self.numbers = count()
         self.results = Counter()
@@ -48,6 +53,14 @@ class History(RuleBasedStateMachine):
         for machine in MACHINES:
             self.join(machine)
         self.assign()
+
+    def index_hosts(self, is_finished):
+        if not self.plan.host_rate:
+            return None
+        hosts = Hosts(self.plan.host_rate)
+        for position, has_result in enumerate(is_finished):
+            hosts.append(str(position % HOSTS), is_fresh=not has_result)
+        return hosts
 
     def join(self, machine):
         pilot = self.pilots[machine]
@@ -64,6 +77,9 @@ class History(RuleBasedStateMachine):
             assert all(attempt.number <= self.plan.retries + 1 for attempt in lease.tries)
             assert not any(self.results[attempt.position] for attempt in lease.tries)
             self.pilots[machine].leases[lease.lane] = lease
+            for attempt in lease.tries if self.plan.host_rate else ():
+                assert self.now >= self.host_starts_at[attempt.position % HOSTS]
+                self.host_starts_at[attempt.position % HOSTS] = self.now + 1 / self.plan.host_rate - 2 * LATENESS_S_MAX
             if self.plan.rate and lease.tries:
                 assert len(lease.tries) == 1
                 assert self.now >= self.next_start_at
@@ -93,7 +109,7 @@ class History(RuleBasedStateMachine):
     @precondition(lambda self: self.list_running())
     @rule(
         choice=st.integers(0, 5),
-        verdicts=st.lists(st.sampled_from((Verdict.SUCCEEDED, Verdict.FAILED)), max_size=4),
+        verdicts=st.lists(st.sampled_from((Verdict.SUCCEEDED, Verdict.FAILED, Verdict.FINAL)), max_size=4),
         is_slow=st.booleans(),
     )
     def end_tries(self, choice, verdicts, is_slow):
@@ -106,6 +122,19 @@ class History(RuleBasedStateMachine):
         for machine, lease in self.list_running():
             self.report(machine, lease, [verdict] * len(lease.tries))
         self.assign()
+
+    @precondition(lambda self: not self.plan.is_grouped)
+    @rule(count=st.integers(1, 4))
+    def add_items(self, count):
+        self.ledger.extend([f"http://{position % HOSTS}/" for position in range(self.total, self.total + count)])
+        self.total += count
+        self.assign()
+
+    @precondition(lambda self: self.plan.host_rate)
+    @rule(host=st.integers(0, HOSTS - 1))
+    def pause_host(self, host):
+        self.ledger.pause(str(host), 5, self.now)
+        self.host_starts_at[host] = self.now + 5 - 1e-6
 
     @rule(seconds=st.sampled_from((0.01, 0.5, 100)))
     def wait(self, seconds):
@@ -130,9 +159,12 @@ class History(RuleBasedStateMachine):
 
     @rule()
     def replace_dispatcher(self):
-        is_finished = bytes(self.results[position] for position in range(self.plan.total))
-        starts_at = self.now + 1 / self.plan.rate if self.plan.rate else -inf
-        self.ledger = Ledger(self.plan, is_finished, starts_at=starts_at)
+        is_finished = bytes(self.results[position] for position in range(self.total))
+        starts_at = max((self.now + 1 / rate for rate in (self.plan.rate, self.plan.host_rate) if rate), default=-inf)
+        pauses = self.ledger.list_pauses(self.now)
+        self.ledger = Ledger(self.plan, is_finished, starts_at=starts_at, hosts=self.index_hosts(is_finished))
+        for host, seconds in pauses.items():
+            self.ledger.pause(host, seconds, self.now)
         for machine in MACHINES:
             self.join(machine)
         self.assign()
@@ -147,7 +179,7 @@ class History(RuleBasedStateMachine):
         """Whatever has happened, the list ends once its tries succeed."""
         if not hasattr(self, "ledger"):
             return
-        for _ in range(3 * self.plan.total + 10):
+        for _ in range(6 * self.total + 20):
             self.end_all_tries(Verdict.SUCCEEDED)
             if self.ledger.is_complete:
                 break
@@ -155,7 +187,7 @@ class History(RuleBasedStateMachine):
                 self.now = self.ledger.find_deadline(self.now)
                 assert self.now < inf, "the ledger waits for nothing"
                 self.assign()
-        assert self.results == Counter(range(self.plan.total))
+        assert self.results == Counter(range(self.total))
 
 
 TestHistory = History.TestCase

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 
 from coterie.actions.runner.jobs.contexts import JobAttempt
+from coterie_protocols.effects import StartTask
 
 if TYPE_CHECKING:
     from coterie.actions.runner.built_in.action import ActionCall
@@ -75,6 +76,22 @@ class SavedParts(Protocol):
         ...
 
 
+class NamedDirectory(Protocol):
+    """The named state of a task that runs in the daemon. The methods raise UserError, BadMessage or OSError."""
+
+    async def restore(self) -> None:
+        """Take the writer's turn, and create the directory."""
+        ...
+
+    async def save(self) -> None: ...
+
+    async def save_final(self) -> None:
+        """Save, and end the turn."""
+        ...
+
+
+OpenNamedDirectory = Callable[[StartTask, str, Path, Callable[[str], None]], NamedDirectory]
+"""Takes the state's name, the directory, and a function that writes to the task's log."""
 FeatureAction = Callable[["ActionCall", RunningJob], Awaitable[None]]
 """Runs the step. Raises ActionFailed to fail it."""
 StateReader = Callable[["ActionCall", RunningJob, str, str], Awaitable[None]]

@@ -26,8 +26,11 @@ class WorkingTree:
         self._data_dirs = DataDirectories(self._root)
         self._committed = CommittedFiles()
         self._record = storage / "applied"
-        self._applied = set(self._record.read_text().split() if self._record.exists() else ())
-        """The changes that earlier deliveries have applied. The user may have edited their files since."""
+        self._applied = set(self._record.read_text().split() if self._record.exists() and not target.repeats else ())
+        self.skipped_count = 0
+        """Of the changes that earlier deliveries have applied."""
+        self.unseen: list[str] = []
+        """The ignored files that were replaced."""
         self._storage = storage
         self._originals = next(path for number in count(1) if not (path := storage / f"originals-{number}").exists())
         self._owners: dict[str, int] = {}
@@ -39,10 +42,11 @@ class WorkingTree:
 
     def apply(self, archive: ZipFile, change: Change, owner: int) -> list[str]:
         """Return the files that have changed. Raise UserError, OSError or BadMessage if nothing was applied."""
-        key = hashlib.sha256(ascii((self._root, change.entries)).encode()).hexdigest()
-        local = [read_version(find_file(self._root, entry.name)) for entry in change.entries]
-        if key in self._applied and not all(map(_is_old, change.entries, local)):
+        key = hashlib.sha256(ascii((self._root, change)).encode()).hexdigest()
+        if key in self._applied:
+            self.skipped_count += bool(change.entries)
             return []
+        local = [read_version(find_file(self._root, entry.name)) for entry in change.entries]
         updates = {
             number: self._prepare(entry, local[number], owner)
             for number, entry in enumerate(change.entries)
@@ -50,6 +54,7 @@ class WorkingTree:
         }
         if updates:
             self._update(archive, updates)
+        self.unseen += (entry.name for number, entry in updates.items() if entry.old and not change.entries[number].old)
         self._update_directories(change)
         for entry in change.entries:
             self._owners.setdefault(entry.name, owner)

@@ -68,7 +68,9 @@ class Branches:
         """Return None if Git would see no change."""
         for entry in change.entries:
             if not entry.is_ignored and is_in_nested_repository(self._root, entry.name):
-                raise UserError(f"{entry.name} is in a submodule or another repository")
+                raise UserError(
+                    f"{entry.name} is in a submodule or another repository", "give `coterie output` --apply"
+                )
         return self._commit(self._base, archive, change, message)
 
     def _commit(self, parent: Commit, archive: ZipFile, change: Change, message: str) -> Commit | None:
@@ -113,7 +115,7 @@ class Branches:
         if not query_git(self._root, "rev-parse", "--verify", "--quiet", ref):
             self._run("update-ref", "--no-deref", "-m", "coterie exec", ref, commit.id, "")
         elif self._run("rev-list", "--max-count=1", commit.id, f"^{ref}", "--"):
-            raise UserError(f"the branch {branch} exists, with other commits")
+            raise UserError(f"the branch {branch} exists, with other commits", "give `coterie output` another --branch")
 
     def describe_size(self, commit: Commit) -> str:
         rows = self._run("diff-tree", "-r", "--numstat", "--find-renames", self._base.tree, commit.tree).split("\n")

@@ -16,14 +16,14 @@ from coterie.features.exec.artifact_parts import fetch_whole
 from coterie.features.exec.changes.applying import WorkingTree
 from coterie.features.exec.changes.branches import Branches
 from coterie.features.exec.changes.change import Change, read_change_untrusted
-from coterie.features.exec.changes.patches import write_patch
+from coterie.features.exec.changes.patches import write_binary_files, write_patch
 from coterie.features.exec.changes.received import ItemResult
 from coterie.features.exec.changes.target import ChangeTarget
 from coterie.features.exec.changes.transaction import lock_project
 from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import BASE_ARTIFACT
 from coterie.features.exec.local_files import Notes
-from coterie.features.exec.outcome import format_output, print_some
+from coterie.features.exec.outcome import print_some
 from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import format_count, format_duration, format_names, truncate_to_line
 from coterie.system.disk import make_private_dir
@@ -52,19 +52,20 @@ class ChangeDelivery:
         self._archives = archives
         self._storage = get_user_data_dir() / "exec" / "changes" / target.first_run[:RUN_CHARS_SHOWN]
         self._problems = Notes()
+        self._undelivered: set[int] = set()
         self._patches = Notes()
         self._left_behind = Notes()
         self._applied: set[str] = set()
         self._branches: dict[int, _Branch] = {}
 
-    def deliver(self, results: Sequence[ItemResult]) -> bool:
-        """Return whether every change is where it belongs. Raise UserError or OSError."""
+    def deliver(self, results: Sequence[ItemResult]) -> set[int]:
+        """Return the items whose changes are not where they belong. Raise UserError or OSError."""
         if self._target.prefix:
             self._create_branches(results)
         else:
             self._apply(results)
         self._report()
-        return not self._problems
+        return self._undelivered
 
     def _handle_each(self, results: Sequence[ItemResult], action: _Action) -> None:
         for result in results:
@@ -75,6 +76,7 @@ class ChangeDelivery:
                     self._handle(result, archive, action)
             except _DAMAGED as error:
                 self._problems.add(f"the change of item {result.number} was refused: {error}")
+                self._undelivered.add(result.number)
 
     def _handle(self, result: ItemResult, archive: ZipFile, action: _Action) -> None:
         change = read_change_untrusted(archive)
@@ -84,7 +86,8 @@ class ChangeDelivery:
         except (UserError, OSError) as error:
             reason = error.describe() if isinstance(error, UserError) else f"{error.filename}: {error.strerror}"
             self._problems.add(f"the change of item {result.number} was not delivered: {reason}")
-            self._save_patch(f"{result.number}.patch", archive, change)
+            self._undelivered.add(result.number)
+            self._save_patch(str(result.number), archive, change)
 
     def _note_left_behind(self, names: Sequence[str], count: int) -> None:
         for name in names:
@@ -93,9 +96,11 @@ class ChangeDelivery:
 
     def _save_patch(self, name: str, archive: ZipFile, change: Change) -> None:
         make_private_dir(self._storage)
-        with (self._storage / name).open("wb") as file:
+        path = self._storage / f"{name}.patch"
+        with path.open("wb") as file:
             write_patch(file, archive, change)
-        self._patches.add(str(self._storage / name))
+        write_binary_files(self._storage / name, archive, change)
+        self._patches.add(str(path))
 
     def _apply(self, results: Sequence[ItemResult]) -> None:
         with lock_project(self._root):
@@ -106,8 +111,13 @@ class ChangeDelivery:
         names = [flatten_line(escape_name(name)) for name in sorted(self._applied)]
         if names:
             print_message(f"changed {format_count(len(names), 'file')} in {self._root}: {format_names(names)}")
-        else:
-            print_message(f"no file in {self._root} was changed")
+        elif not tree.skipped_count:
+            print_message("no change was applied")
+        if tree.skipped_count:
+            print_message(f"{format_count(tree.skipped_count, 'change')} had been applied; to repeat that, add --apply")
+        if tree.unseen:
+            unseen = format_names([flatten_line(escape_name(name)) for name in tree.unseen])
+            print_message(f"warning: the command did not see the ignored files that it has replaced: {unseen}")
         if originals := tree.list_originals():
             places = format_names(list(map(str, originals)))
             print_message(f"the deleted and replaced files that Git cannot restore are kept in {places}")
@@ -116,7 +126,7 @@ class ChangeDelivery:
         if result.is_success:
             self._applied.update(tree.apply(archive, change, result.number))
         elif change.entries:
-            self._save_patch(f"{result.number}-failed.patch", archive, change)
+            self._save_patch(f"{result.number}-failed", archive, change)
 
     def _create_branches(self, results: Sequence[ItemResult]) -> None:
         delivery = self._delivery
@@ -155,15 +165,14 @@ class ChangeDelivery:
         if self._left_behind.total:
             names = list(dict.fromkeys(map(flatten_line, self._left_behind)))
             unnamed = self._left_behind.total - len(self._left_behind)
-            print_message(f"warning: ignored files stayed behind: {format_names(names, len(names) + unnamed)}")
-            print_message("hint: to get such files, write them to a directory, and name that with --output")
+            shown = format_names(names, len(names) + unnamed) if names else "their names have secrets"
+            print_message(f"warning: ignored or special files stayed behind: {shown}")
+            print_message("hint: to get ignored files, write them to a directory, and name that with --output")
         print_some([f"error: {problem}" for problem in self._problems], self._problems.total)
         if self._patches:
             print_message(f"saved as patches, and not applied: {format_names(self._patches, self._patches.total)}")
             apply = shlex.join(("git", "-C", str(self._root), "apply", "--reject", self._patches[0]))
             print_message(f"hint: to apply the parts of one that fit, run: {apply}")
-        if self._problems and self._target.prefix:
-            print_message(f"hint: for another prefix, run: {format_output(self._delivery.run)} --branch PREFIX")
 
 
 def _format_message(result: ItemResult) -> str:

@@ -5,9 +5,11 @@ import difflib
 import io
 import os
 import re
+import shutil
 import string
 import zlib
 from collections.abc import Iterator
+from pathlib import Path
 from typing import IO, Final
 from zipfile import ZipFile
 
@@ -34,6 +36,15 @@ def write_patch(file: IO[bytes], archive: ZipFile, change: Change) -> None:
             parts = [entry._replace(new=None), entry._replace(old=None)]
         for part in parts:
             file.writelines(_format_entry(archive, number, part))
+
+
+def write_binary_files(directory: Path, archive: ZipFile, change: Change) -> None:
+    """Their patches apply whole or not at all, and never to a file of Git LFS. No link is written, or followed."""
+    for number, entry in enumerate(change.entries):
+        if entry.new is not None and not entry.new.is_link and _read_text(archive, name_new_member(number)) is None:
+            (directory / entry.name).parent.mkdir(parents=True, exist_ok=True)
+            with archive.open(name_new_member(number)) as content, (directory / entry.name).open("wb") as file:
+                shutil.copyfileobj(content, file)
 
 
 def _format_entry(archive: ZipFile, number: int, entry: Entry) -> Iterator[bytes]:

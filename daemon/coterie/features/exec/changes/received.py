@@ -30,12 +30,17 @@ class ReceivedChanges:
         self._scratch = scratch
         self._archives: dict[int, Path] = {}
         self._results: list[ItemResult] = []
+        self.undelivered: set[int] = set()
+        """The items whose changes have not arrived."""
 
     def add_change(self, content: IO[bytes], number: int) -> None:
         self._archives[number] = self._scratch / f"change-{number}.zip"
         if self._target is not None:
             with self._archives[number].open("wb") as file:
                 shutil.copyfileobj(content, file)
+
+    def has_change(self, number: int) -> bool:
+        return number in self._archives
 
     def add_result(self, result: ItemResult) -> None:
         if self._target is not None:
@@ -48,7 +53,9 @@ class ReceivedChanges:
                 command = f"coterie output {delivery.run[:RUN_CHARS_SHOWN]}"
                 print_message("error: the run has changed files of its project, which were not delivered")
                 print_message(f"hint: in that project, add --apply or --branch PREFIX to: {command}")
-            return not self._archives
+            self.undelivered.update(self._archives)
+            return not self.undelivered
         from coterie.features.exec.changes.delivery import ChangeDelivery  # slow to import
 
-        return ChangeDelivery(self._target, delivery, self._archives).deliver(sorted(self._results))
+        self.undelivered = ChangeDelivery(self._target, delivery, self._archives).deliver(sorted(self._results))
+        return not self.undelivered

@@ -24,6 +24,8 @@ class ChangeTarget(NamedTuple):
     submitted_ns: int = 0
     """When this machine has read the files, or 0 if that is unknown."""
     first_run: str = ""
+    repeats: bool = False
+    """Whether to apply again what an earlier delivery has applied. The user may have undone that on purpose."""
 
     @classmethod
     def find(cls, prefix: str | None) -> "ChangeTarget":
@@ -35,9 +37,11 @@ class ChangeTarget(NamedTuple):
             return cls(str(root), "")
         if not is_repository(root):
             raise UserError("--branch needs a Git repository", "run `git init`, or use --apply")
-        if prefix.startswith("-") or not query_git(root, "check-ref-format", "--normalize", f"refs/heads/{prefix}/1"):
+        cleaned = "/".join(filter(None, prefix.split("/")))
+        is_valid = query_git(root, "check-ref-format", "--normalize", f"refs/heads/{cleaned}/1")
+        if not cleaned or cleaned.startswith("-") or not is_valid:
             raise UserError(f"--branch {prefix!r} cannot begin the name of a branch", "for example: --branch fix")
-        return cls(str(root), "/".join(filter(None, prefix.split("/"))))
+        return cls(str(root), cleaned)
 
 
 def is_repository(root: Path) -> bool:

@@ -15,7 +15,7 @@ import os
 import shutil
 import time
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
@@ -39,6 +39,10 @@ LOCK_WAIT_S_MAX: Final = 600.0
 LOCK_POLL_S: Final = 0.05
 LINK_BYTES_MAX: Final = 4096
 _JOURNAL_FILE: Final = "journal.json"
+
+
+class _Obstructed(UserError):
+    """Something else has the name of a file, or of one of its parents."""
 
 
 class _Step(NamedTuple):
@@ -113,8 +117,11 @@ class Transaction:
 
     def _take_old(self, entry: Entry, kept: Path) -> None:
         *parents, base = entry.name.split("/")
-        with open_directory(self._root, parents) as parent:
-            os.rename(base, kept, src_dir_fd=parent)
+        try:
+            with open_directory(self._root, parents) as parent:
+                os.rename(base, kept, src_dir_fd=parent)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, entry.name) from None
         if read_version(find_file(kept.parent, kept.name)) != entry.old:  # an editor has just saved it
             raise UserError(f"{entry.name} has changed here")
 
@@ -146,7 +153,7 @@ def _place(source: Path, root: Path, name: str) -> None:
             os.rename(source, base, dst_dir_fd=parent)
     except OSError as error:
         if isinstance(error, FileExistsError) or error.errno in (errno.ENOTDIR, errno.ELOOP, errno.ENOTEMPTY):
-            raise UserError(f"a link, a file or a directory is in the way of {name}") from None
+            raise _Obstructed(f"a link, a file or a directory is in the way of {name}") from None
         raise OSError(error.errno, error.strerror, name) from None
 
 
@@ -174,7 +181,7 @@ def _roll_back(root: Path) -> bool:
 
 
 def _undo(root: Path, steps: Sequence[_Step]) -> None:
-    """A file that the user has edited since the interruption stays, and is then in the way of its original."""
+    """A file that the user has restored or edited since the interruption stays. Git or a copy has its original."""
     directory = root / JOURNAL_DIR
     for number, step in enumerate(steps):
         staged = directory / f"new-{number}"
@@ -184,7 +191,8 @@ def _undo(root: Path, steps: Sequence[_Step]) -> None:
             path.rename(staged)
     for number, step in enumerate(steps):
         if os.path.lexists(directory / f"old-{number}"):
-            _place(directory / f"old-{number}", root, step.name)
+            with suppress(_Obstructed):
+                _place(directory / f"old-{number}", root, step.name)
 
 
 def _has_content(path: Path, version: Version | None) -> bool:

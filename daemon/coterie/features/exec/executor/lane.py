@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from coterie.features.exec.executor.connection import Connection, PilotGone
 from coterie.features.exec.executor.memory import POLL_INTERVAL_S, MemoryWatch
+from coterie.features.exec.executor.requests import Requests, Retry
 from coterie.features.exec.executor.results import Results
 from coterie.features.exec.executor.trees import Tree, Trees, decompress
 from coterie.features.exec.job.capture import FileCapture
@@ -23,10 +24,12 @@ from coterie.features.items.ledger.leases import Step
 from coterie.features.items.plan import Item
 from coterie.features.items.records import Row
 from coterie.formats.file_archive import escape_name
+from coterie_protocols.errors import UserError
 
 GIVE_BACK_S: Final = 0.3
 """A lease that has taken this long starts no further try, because another lane may be free."""
 LEASE_BYTES_MAX: Final = 4 * INLINE_BYTES_MAX
+NOTED_PAUSE_S_MIN: Final = 60.0
 _LOST_INPUT: Final = "the command changed or removed its input {}, which does not come back; write to --output instead"
 _LEFTOVER: Final = (
     "an item left a process in the background, whose later output is not delivered; "
@@ -80,6 +83,7 @@ class Lane:
         self._connection = connection
         self._results = Results(connection, shared.exchange, shared.part_bytes, shared.temporary)
         self._stdin_dir = Path(tempfile.mkdtemp(dir=shared.temporary, prefix=".coterie-stdin-"))
+        self._requests = Requests(self._stdin_dir, can_add=shared.launcher.invocation.can_add)
         self._topics: set[str] = set()
         self.busy = threading.Lock()
 
@@ -178,14 +182,35 @@ class Lane:
         if ended.has_left_writer:
             self._warn("background", _LEFTOVER)
         error = self._describe_error(ended)
+        added: tuple[str, ...] = ()
+        try:
+            added = self._requests.take_added()
+        except UserError as problem:
+            error = error or problem.message
+        retry = self._take_retry(has_failed=bool(error))
+        lease.is_over |= bool(retry.pause_s)
+        lease.returned_bytes += sum(map(len, added))
         if error:
             write_log(f"Failed: {item.text}: {error}")
         duration_ms = round(1000 * (time.monotonic() - started_at))
         row = Row(position, item.text, ended.code, error, started_ms, duration_ms, stdout.tell() - offset)
-        self._return(tree, lease, row, offset, is_result=attempt["is_last"] or not error)
+        row = row._replace(added=() if error else added)
+        self._return(tree, lease, row, offset, retry, is_result=attempt["is_last"] or retry.is_final or not error)
         is_spent = time.monotonic() > lease.started_at + GIVE_BACK_S or lease.returned_bytes > LEASE_BYTES_MAX
         lease.is_over |= is_spent
         return True
+
+    def _take_retry(self, *, has_failed: bool) -> Retry:
+        try:
+            retry = self._requests.take_retry()
+        except UserError as problem:
+            self._warn("retry", problem.message)
+            return Retry()
+        if has_failed and retry.pause_s >= NOTED_PAUSE_S_MIN:
+            self._warn(
+                "pause", f"an item has asked for a pause of {retry.pause_s:.0f} s; a pause lasts at most an hour"
+            )
+        return retry if has_failed else Retry()
 
     def _start(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, offset: int) -> Exit:
         position = attempt["position"]
@@ -212,9 +237,9 @@ class Lane:
             memory = self._shared.memory
             return f"it exceeded {memory.describe()}" if memory.is_exceeded(leader) else ""
 
-        filled = self._shared.template.fill(item.text, position)
+        filled = self._shared.template.fill(item.text, position + item.shift)
         tree.create_parents(filled.varying)
-        surroundings = Surroundings(tree.top, find_excess)
+        surroundings = Surroundings(tree.top, find_excess, self._requests.variables)
         capture = FileCapture(self._results.stdout, offset)
         return self._launcher.run(filled.arguments, capture, self._locate_stdin(position), surroundings)
 
@@ -225,7 +250,7 @@ class Lane:
             return f"{ended.error}, perhaps at {self._shared.memory.describe()}"
         return ended.error
 
-    def _return(self, tree: Tree, lease: _Lease, row: Row, offset: int, *, is_result: bool) -> None:
+    def _return(self, tree: Tree, lease: _Lease, row: Row, offset: int, retry: Retry, *, is_result: bool) -> None:
         """A try that is not the result of its item returns nothing. Those of a group wait for the group's end."""
         record = None
         if is_result:
@@ -239,7 +264,7 @@ class Lane:
         lease.returned_bytes += len(data)
         lease.is_over |= bool(row.error) and lease.request["stops_at_failure"]
         fields = {"position": row.position, "has_failed": bool(row.error), "row": record and record.row.to_json()}
-        self._connection.send(FromExecutor.ENDED, data, **fields)
+        self._connection.send(FromExecutor.ENDED, data, **fields, **retry._asdict())
 
     def _warn(self, topic: str, text: str) -> None:
         if text and topic not in self._topics:

@@ -5,8 +5,9 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
+from functools import cached_property
 from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple, Self
@@ -53,6 +54,7 @@ class Surroundings(NamedTuple):
     """Stands for the source tree."""
     find_excess: Callable[[int], str] = lambda _: ""
     """Takes the leader of the try's session, and returns why to kill it."""
+    variables: Mapping[str, str] = {}
 
 
 _PLAIN: Final = Surroundings()
@@ -67,6 +69,11 @@ class Launcher:
         self.is_stopping = False
         self._top = Path.cwd()
         self._token = os.urandom(16).hex()
+
+    @cached_property
+    def _variables(self) -> dict[str, str]:
+        """They are complete before the first try, and reading them takes a tenth as long as a short command."""
+        return dict(os.environ)
 
     def prepare(self) -> None:
         self.directory.mkdir(parents=True, exist_ok=True)
@@ -109,7 +116,7 @@ class Launcher:
         read_end, write_end = capture.begin_try()
         try:
             try:
-                process = self._start(arguments, stdin, write_end, surroundings.top or self._top)
+                process = self._start(arguments, stdin, write_end, surroundings)
             except OSError as error:
                 capture.end_try(is_clean=True)
                 return _report_start_failure(arguments[0], error)
@@ -128,12 +135,14 @@ class Launcher:
         finally:
             os.close(read_end)
 
-    def _start(self, arguments: Sequence[str], stdin: Path, stdout: int, top: Path) -> "subprocess.Popen[bytes]":
+    def _start(
+        self, arguments: Sequence[str], stdin: Path, stdout: int, surroundings: Surroundings
+    ) -> "subprocess.Popen[bytes]":
         directory = self.directory
-        variables = None
-        if top != self._top:
-            directory = top / self.invocation.directory
-            variables = {**os.environ, "PWD": str(directory), "GITHUB_WORKSPACE": str(top)}
+        variables = {**self._variables, **surroundings.variables}
+        if surroundings.top not in (None, self._top):
+            directory = Path(str(surroundings.top), self.invocation.directory)
+            variables |= {"PWD": str(directory), "GITHUB_WORKSPACE": str(surroundings.top)}
         with stdin.open("rb", buffering=0) as file:
             return subprocess.Popen(
                 arguments,

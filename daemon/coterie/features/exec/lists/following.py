@@ -1,5 +1,6 @@
 """Delivers the results of a list as they are committed."""
 
+import json
 import signal
 from collections.abc import Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
@@ -22,7 +23,7 @@ from coterie.features.exec.lists.writer import FETCH_S_MAX, ResultWriter
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.outcome import DeliveryOptions, format_output, report_files
 from coterie.features.exec.watching import Display, wait_until_stopped
-from coterie.features.items.plan import ITEMS_MEMBER, VERSION, Item, name_list
+from coterie.features.items.plan import ITEMS_MEMBER, VERSION, Item, name_list, name_rest
 from coterie.features.items.records import Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie_protocols.errors import UserError
 
@@ -41,12 +42,18 @@ class ListDelivery:
         self._stack = ExitStack()
         self._stdout = options.shown.stdout
         self._changes = ReceivedChanges(options.change_target, scratch)
-        self._files = LocalFiles(options.destination if options.writes_files else None, options.force, self._changes)
+        destination = options.destination if options.writes_files else None
+        self._files = LocalFiles(destination, options.force, self._changes, find_rival=self._find_rival)
+        self._done = options.done
+        self._current_item = ""
+        self._awaiting_changes: list[tuple[Row, list[Path]]] = []
+        """The items that count as done once their changes have been delivered."""
         self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
         self._writer = ResultWriter(client, self._route, self._files, self._stdout, scratch, as_json=options.as_json)
         self._display = Display(client, options.shown)
         self._order: ResultOrder | None = None
         self._total = 0
+        self._skipped = 0
         self._cursor: dict[str, object] = {}
         self._notices: set[str] = set()
         self._failures = FailureReport(run)
@@ -56,6 +63,10 @@ class ListDelivery:
         self._stack.enter_context(self._delivery.open())
         self._stack.enter_context(closing(self._writer))
         self._stack.callback(self._display.close)
+        self._added = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
+        """A line for each delivered item that has added others: the position of the first, and their texts."""
+        if self._done is not None:
+            self._done.check_output(self._stdout)
         return self
 
     def __exit__(self, *error: Any) -> None:
@@ -91,10 +102,13 @@ class ListDelivery:
             raise UserError("the daemon has a newer release than this command", "use the daemon's own `coterie`")
         if page["is_empty"]:
             return page
-        if self._order is None and page["total"]:
-            self._total = page["total"]
+        if self._order is None and (page["total"] or page["skipped_items"]):
+            self._skipped = page["skipped_items"]
             spool = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))  # noqa: SIM115
-            self._order = ResultOrder(self._total, spool, is_ordered=not self._options.is_unordered)
+            self._order = ResultOrder(page["listed"], spool, is_ordered=not self._options.is_unordered)
+        if self._order is not None and page["total"]:
+            self._total = page["total"]
+            self._order.grow(self._total)
         for notice in page["notices"]:
             if notice not in self._notices:
                 self._notices.add(notice)
@@ -116,13 +130,48 @@ class ListDelivery:
         with self._defer_interruption():
             for record in records:
                 self._display.clear()
-                self._writer.write(record)
-                self._changes.add_result(_describe_result(record.row))
+                self._write(record)
                 if record.row.error:
                     self._failures.add(record.row, None if self._options.as_json else self._writer.iter_stdout(record))
                 if self._is_interrupted:
                     break
             self._stdout.flush()
+            if self._done is not None:
+                self._done.commit(self._stdout)
+
+    def _write(self, record: Record) -> None:
+        row = record.row
+        if row.added:
+            self._added.write(json.dumps([row.added_start, row.added]).encode() + b"\n")
+        if self._done is not None and not row.key:
+            raise UserError("--done applies only to a run that was started with it", "omit it")
+        if self._done is not None and self._done.record.has_result(row, self._options.first_run):
+            return
+        self._current_item = row.item
+        failure_count = self._files.notes.failure_count
+        names = self._writer.write(record)
+        self._changes.add_result(_describe_result(row))
+        if self._done is None or self._files.notes.failure_count > failure_count:
+            return
+        self._stdout.flush()  # a kill must not find a part of the item in the buffer
+        files = [Path(self._options.destination.directory, name) for name in names]
+        if self._changes.has_change(row.number):
+            self._awaiting_changes.append((row, files))
+        else:
+            self._done.add(row, self._options.first_run, files)
+
+    def _find_rival(self, path: Path) -> str:
+        writer = self._done.record.writers.get(self._done.name_file(path), "") if self._done is not None else ""
+        return "" if writer == self._current_item else writer
+
+    def _deliver_changes(self) -> bool:
+        has_all = self._changes.deliver(self._delivery)
+        if self._done is not None:
+            for row, files in self._awaiting_changes:
+                if row.number not in self._changes.undelivered:
+                    self._done.add(row, self._options.first_run, files)
+            self._done.commit(self._stdout)
+        return has_all
 
     @contextmanager
     def _defer_interruption(self) -> Generator[None]:
@@ -152,7 +201,7 @@ class ListDelivery:
         order = self._order
         unfinished = self._total - (order.passed_count if order else 0)
         if order is None or not order.replaced:
-            has_all_files &= self._changes.deliver(self._delivery)
+            has_all_files &= self._deliver_changes()
         self._failures.print(run, unfinished)
         if order is not None and order.replaced:
             raise UserError(
@@ -177,20 +226,24 @@ class ListDelivery:
         if options.failed_file is None and not options.as_json:
             return
         unsuccessful: list[str] = []
-        for position, item in enumerate(() if is_complete else self._iter_items()):
+        for position, item in () if is_complete else self._iter_items():
             has_result = self._order is not None and self._order.has_passed(position)
             if options.failed_file is not None and (not has_result or self._failures.has(position)):
-                unsuccessful.append(item)
+                unsuccessful.append(item.text)
             if not has_result and options.as_json:
-                self._writer.write_unfinished(position, item)
+                self._writer.write_unfinished(position + item.shift + 1, item.text)
         if options.failed_file is not None:
             options.failed_file.write_bytes(encode_list(unsuccessful))
 
-    def _iter_items(self) -> Iterator[str]:
-        with ZipFile(self._delivery.download(name_list(STEP))) as archive, archive.open(ITEMS_MEMBER) as lines:
-            for line in lines:
-                yield Item.decode(line).text
+    def _iter_items(self) -> Iterator[tuple[int, Item]]:
+        artifacts = {artifact["name"] for artifact in self._client.artifacts(self._run)["artifacts"]}
+        path = self._delivery.download(name_rest(STEP) if name_rest(STEP) in artifacts else name_list(STEP))
+        with ZipFile(path) as archive, archive.open(ITEMS_MEMBER) as lines:
+            yield from enumerate(map(Item.decode, lines))
+        self._added.seek(0)
+        for start, texts in map(json.loads, self._added):
+            yield from enumerate((Item(text, shift=self._skipped) for text in texts), start)
 
 
 def _describe_result(row: Row) -> ItemResult:
-    return ItemResult(row.position + 1, row.item, not row.error, row.duration_ms / 1000, row.run_attempt)
+    return ItemResult(row.number, row.item, not row.error, row.duration_ms / 1000, row.run_attempt)

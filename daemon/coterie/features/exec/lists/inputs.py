@@ -34,10 +34,10 @@ _FRAME_OVERHEAD_BYTES: Final = 32
 """A large file that cannot be compressed grows by more, but by less than the spare artifacts allow."""
 
 
-def measure_inputs(files: InputFiles) -> int:
+def measure_inputs(files: InputFiles, names: Iterable[str]) -> int:
     """Return the total size if nothing can be compressed. Raise UserError or OSError if a file could not be sent."""
     total = 0
-    for path in map(files.locate, files.names):
+    for path in map(files.locate, names):
         total += os.stat(path).st_size + _FRAME_OVERHEAD_BYTES
         if not os.access(path, os.R_OK):
             raise UserError(f"cannot read {os.path.relpath(path)}", "change its mode, or the pattern of --each-file")
@@ -71,10 +71,10 @@ class InputPacker:
         self.starts: list[int] = []
         """The first item of each pack."""
 
-    def pack_files(self, files: InputFiles, in_tree: Collection[str]) -> Iterator[Item]:
+    def pack_files(self, files: InputFiles, names: Iterable[str], in_tree: Collection[str]) -> Iterator[Item]:
         """Yield the items. Of the files that are `in_tree`, only the modes and the times travel."""
         with self._open:
-            for position, name in enumerate(files.names):
+            for position, name in enumerate(names):
                 item = self._uploads.tree.to_item(name)
                 with open(files.locate(name), "rb", buffering=0) as file:
                     status = os.fstat(file.fileno())
@@ -83,10 +83,11 @@ class InputPacker:
                 yield Item(item, InputFile(stat.S_IMODE(status.st_mode), status.st_mtime_ns, pieces))
             self._end_pack()
 
-    def pack_chunks(self, chunks: Chunks) -> Iterator[Item]:
+    def pack_chunks(self, chunks: Chunks, selected: Iterable[tuple[int, str]]) -> Iterator[Item]:
+        """`selected` has the number and the name of each chunk that is to be sent."""
         with self._open, chunks.path.open("rb") as file:
-            for position, item in enumerate(chunks):
-                yield Item(item, InputFile(0, 0, self._add(position, chunks.iter_content(file, position))))
+            for position, (number, item) in enumerate(selected):
+                yield Item(item, InputFile(0, 0, self._add(position, chunks.iter_content(file, number))))
             _require_unchanged(str(chunks.source), chunks.status, os.fstat(file.fileno()))
             self._end_pack()
 

@@ -3,6 +3,7 @@
 import hashlib
 from array import array
 from collections.abc import Iterator
+from itertools import chain
 from typing import IO, Final
 
 from coterie.features.items.records import FRAME_HEADER, Record, iter_records_untrusted
@@ -13,24 +14,34 @@ _ROW_BYTES: Final = 512
 
 
 class ResultOrder:
-    """`spool` is an empty file. With `is_ordered`, a result waits until all earlier items have passed."""
+    """`spool` is an empty file. With `is_ordered`, a result waits until all earlier items have passed.
 
-    def __init__(self, total: int, spool: IO[bytes], *, is_ordered: bool) -> None:
+    That applies to the `listed` items. Added ones follow all of those, in the order of their arrival.
+    """
+
+    def __init__(self, listed: int, spool: IO[bytes], *, is_ordered: bool) -> None:
         self._spool = spool
         self._is_ordered = is_ordered
-        self._digests = array("Q", bytes(8 * total))
+        self._digests = array("Q", bytes(8 * listed))
         """Of the result of each item that has passed, or 0."""
-        self._spooled = array("Q", bytes(8 * total))
+        self._spooled = array("Q", bytes(8 * listed))
         """For each result in the spool, 1 more than its offset."""
         self._held: dict[int, Record] = {}
         self._held_bytes = 0
+        self._listed = listed
         self._next = 0
+        self._held_added = array("L")
         self.passed_count = 0
         self.replaced: list[int] = []
         """The items that have passed with another result than the one that came later, as after a partition."""
 
+    def grow(self, total: int) -> None:
+        zeros = bytes(8 * max(0, total - len(self._digests)))
+        self._digests.frombytes(zeros)
+        self._spooled.frombytes(zeros)
+
     def has_passed(self, position: int) -> bool:
-        return bool(self._digests[position])
+        return position < len(self._digests) and bool(self._digests[position])
 
     def add(self, record: Record) -> Iterator[Record]:
         """Yield the results that may now be delivered. Raise IndexError for an item that the list does not have."""
@@ -38,25 +49,30 @@ class ResultOrder:
         if self.has_passed(position):
             if self._digests[position] != _compute_digest(record) and position not in self.replaced[-1:]:
                 self.replaced.append(position)
-        elif not self._is_ordered:
+        elif not self._is_ordered or self._next == self._listed:
             yield self._pass(record)
         elif position == self._next:
             self._take(position)
             yield self._pass(record)
-            while self._next < len(self._digests) and (waiting := self._take(self._next)) is not None:
+            while self._next < self._listed and (waiting := self._take(self._next)) is not None:
                 yield self._pass(waiting)
+            if self._next == self._listed:
+                yield from self.release_all()
         else:
             self._hold(record)
+            if position >= self._listed:
+                self._held_added.append(position)
 
     def release_all(self) -> Iterator[Record]:
         """Yield the results that wait for an item which has none."""
-        for position in range(self._next, len(self._digests)):
+        for position in chain(range(self._next, self._listed), self._held_added):
             if (waiting := self._take(position)) is not None:
                 yield self._pass(waiting)
 
     def _pass(self, record: Record) -> Record:
         self._digests[record.row.position] = _compute_digest(record)
-        self._next = record.row.position + 1
+        if record.row.position < self._listed:
+            self._next = record.row.position + 1
         self.passed_count += 1
         return record
 
@@ -83,11 +99,11 @@ class ResultOrder:
 
 
 def _measure(record: Record) -> int:
-    return _ROW_BYTES * (1 + len(record.row.files)) + len(record.row.item) + len(record.data)
+    return _ROW_BYTES * (1 + len(record.row.files)) + sum(map(len, (record.row.item, record.data, *record.row.added)))
 
 
 def _compute_digest(record: Record) -> int:
     """Times and machines do not count, so that a deterministic command gives the same digest wherever it has run."""
     row = record.row
-    shape = bool(row.error), row.parts, [(entry.name, entry.size) for entry in row.files]
+    shape = row.item, bool(row.error), row.parts, [(entry.name, entry.size) for entry in row.files]
     return int.from_bytes(hashlib.blake2b(ascii(shape).encode() + record.data, digest_size=8).digest()) or 1

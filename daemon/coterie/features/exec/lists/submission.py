@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from coterie.features.exec.invocation import STEP
@@ -12,18 +12,23 @@ from coterie.features.exec.tree import append_to_source
 from coterie.features.exec.uploads import Uploads
 from coterie.features.exec.workflow import CHECKOUT, JOB_MODULE, WorkflowBuilder
 from coterie.features.items.plan import (
+    ADDED_RUNS_DEFAULT,
     GROUP_ITEMS_MAX,
     SCHEDULED_ARCHIVE,
     Item,
     Plan,
     name_list,
     write_items,
+    write_known_keys,
     write_plan,
 )
-from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_ACTION, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
+
+if TYPE_CHECKING:
+    from coterie.features.exec.lists.unfinished import Unfinished
 
 SPARE_PILOTS: Final = 16
 """For machines that join, or that have been offline."""
@@ -40,9 +45,16 @@ class Fleet:
     """Whether the list's labels ask for resources, so that each slot needs its own pilot."""
 
 
-def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
-    is_grouped = bool(options.outputs) and min(total, options.batch_size or 1) > 1
+def choose_items_max(options: Options, listed: int) -> int:
+    """Return 0 for no limit."""
+    return options.max_items or (listed + ADDED_RUNS_DEFAULT if options.can_add else 0)
+
+
+def build_plan(options: Options, listed: int, unfinished: "Unfinished | None", fleet: Fleet) -> Plan:
+    total = listed if unfinished is None else len(unfinished)
+    is_grouped = options.is_grouped and total > 1
     batch_size = min(total, options.batch_size or 0)
+    limit = options.max_failures
     if is_grouped and batch_size > GROUP_ITEMS_MAX:
         raise UserError(f"at most {GROUP_ITEMS_MAX:,} items can share an output directory", "lower --batch-size")
     return Plan(
@@ -52,18 +64,33 @@ def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
         retries=options.retries,
         batch_size=batch_size,
         is_grouped=is_grouped,
-        failures_max=options.max_failures.resolve(total) if options.max_failures else None,
+        failures_max=int(limit.number) if limit and not limit.is_percentage else None,
+        failures_percent=float(limit.number) if limit and limit.is_percentage else None,
         reservations=fleet.slots if fleet.reserves else 0,
+        host_rate=options.host_rate or 0.0,
+        can_add=options.can_add,
+        items_max=choose_items_max(options, listed),
+        has_keys=unfinished is not None,
+        skipped=0 if unfinished is None else unfinished.skipped,
+        pending=0 if unfinished is None else len(unfinished.pending),
+        record_state=(options.name or "") if options.done and options.cron else "",
     )
 
 
 def upload_list(
-    uploads: Uploads, plan: Plan, items: Iterable[Item], packer: InputPacker | None, *, is_scheduled: bool
+    uploads: Uploads,
+    plan: Plan,
+    items: Iterable[Item],
+    packer: InputPacker | None,
+    known_keys: Iterable[bytes],
+    *,
+    is_scheduled: bool,
 ) -> None:
     """If there is a `packer`, it sends the files while `items` is iterated."""
     path = uploads.scratch / "list.zip"
     with ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1) as archive:
         write_items(archive, items)
+        write_known_keys(archive, known_keys)
         write_plan(archive, replace(plan, pack_starts=tuple(packer.starts)) if packer else plan)
     if is_scheduled:
         append_to_source(uploads.source, [(SCHEDULED_ARCHIVE, path.read_bytes())])
@@ -71,35 +98,42 @@ def upload_list(
         uploads.add_artifact(name_list(STEP), path)
 
 
-def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet) -> str:
-    """A broken machine fails only its own pilot. The dispatcher runs in the daemon, which ignores its step."""
+def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet, *, is_crawl: bool) -> str:
+    """A broken machine fails only its own pilot. The dispatcher runs in the daemon, which ignores its step.
+
+    Any list of lines may grow, but one gets more set-ups than it has items only if its options show that it `is_crawl`.
+    """
     dispatcher = builder.build_job([{"run": "echo 'this machine cannot dispatch items'; exit 1"}])
     dispatcher["runs-on"] = [label for label in dispatcher["runs-on"] if not parse_resource_label(label)]
     dispatcher["runs-on"].append(DISPATCHER_LABEL)
     step = builder.build_command("executor")
     del step["run"]
+    expected = plan.items_max if is_crawl else plan.total
+    most = plan.items_max if plan.can_add else plan.total
     inputs = {
-        JOBS_INPUT: str(min(plan.jobs or plan.reservations or plan.total, plan.total)),
+        JOBS_INPUT: str(min(plan.jobs or plan.reservations or expected, expected)),
+        SERIAL_INPUT: str(min(plan.jobs or plan.reservations or most, most) == 1).lower(),
         EXECUTOR_INPUT: JOB_MODULE,
     }
     pilots = builder.build_job([CHECKOUT, {**step, "uses": f"{PILOT_ACTION}@v1", "with": inputs}])
     pilots["runs-on"].append(PILOT_LABEL)
     pilots["continue-on-error"] = True
-    count, window = _count_pilots(plan, fleet)
+    has_cheap_pilots = not builder.invocation.has_set_up and not fleet.reserves
+    count, window = _count_pilots(plan, most if has_cheap_pilots else expected, fleet)
     pilots["strategy"] = {"fail-fast": False, "matrix": {"pilot": [f"{number + 1:03}" for number in range(count)]}}
     if window < count:
         pilots["strategy"]["max-parallel"] = window
     return builder.encode({STEP: dispatcher, STEP + BATCH_SUFFIX: pilots})
 
 
-def _count_pilots(plan: Plan, fleet: Fleet) -> tuple[int, int]:
+def _count_pilots(plan: Plan, items: int, fleet: Fleet) -> tuple[int, int]:
     """Return how many pilots there are, and how many may run at once.
 
     Even a single item needs one for each machine, in case the others cannot start it. But a machine should not be set
     up, or reserve a GPU, unless it may get a try.
     """
     present = fleet.slots if fleet.reserves else fleet.machines
-    window = plan.total * (1 + plan.retries)
+    window = items * (1 + plan.retries)
     count = min(PILOTS_MAX, max(present, min(window, present + SPARE_PILOTS)))
     if fleet.reserves and plan.jobs:
         window = min(window, plan.jobs)

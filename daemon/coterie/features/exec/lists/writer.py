@@ -49,28 +49,30 @@ class ResultWriter:
         self._members.clear()
         self._archive = None
 
-    def write(self, record: Record) -> None:
+    def write(self, record: Record) -> list[str]:
+        """Return the names of its files."""
         names = self._write_files(record)
         if self._as_json:
             self._write_json(record, names)
         elif not record.row.error:
             for chunk in self.iter_stdout(record):
                 self._stdout.write(chunk)
+        return names
 
-    def write_unfinished(self, position: int, item: str) -> None:
+    def write_unfinished(self, number: int, item: str) -> None:
         unknown = dict.fromkeys(("machine", "started_at", "duration_s", "exit_code", "error"))
-        fields = {"schema": ITEM_SCHEMA, "number": position + 1, "item": item, "status": "unfinished", **unknown}
+        fields = {"schema": ITEM_SCHEMA, "number": number, "item": item, "status": "unfinished", **unknown}
         self._stdout.write(json.dumps({**fields, "tries": 0, "files": [], "output": None}).encode() + b"\n")
 
     def _write_files(self, record: Record) -> list[str]:
         """Return the names of those that are not directories."""
         row, data = record
         if row.has_archived_files:
-            return self._files.extract(self._open_archive(row.parts), row.position + 1)
+            return self._files.extract(self._open_archive(row.parts), row.number)
         names: list[str] = []
         start = row.stdout_size
         for entry in row.files:
-            name = self._files.write(entry, io.BytesIO(data[start : start + entry.size]), row.position + 1)
+            name = self._files.write(entry, io.BytesIO(data[start : start + entry.size]), row.number)
             start += entry.size
             if not entry.is_directory and name != CHANGE_FILE:
                 names.append(name)
@@ -128,7 +130,7 @@ def _describe(row: Row) -> dict[str, object]:
     started_at = datetime.fromtimestamp(row.started_ms / 1000, UTC).isoformat(timespec="milliseconds")
     return {
         "schema": ITEM_SCHEMA,
-        "number": row.position + 1,
+        "number": row.number,
         "item": row.item,
         "status": "failure" if row.error else "success",
         "machine": row.machine,

@@ -2,11 +2,12 @@
 
 Each message is handled in one synchronous step. An accepted result waits in `_pending` for the next commit, and its
 pilot keeps a copy until it is told that this has happened. If this machine is lost, the pilot gives it to the
-successor.
+successor. An added item is leased only after the commit that has added it, so that a successor gives it the same
+position.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
@@ -17,6 +18,7 @@ from coterie.features.items.dispatcher.item_list import ItemList
 from coterie.features.items.journal.committer import TAIL_BYTES_MAX, Committer
 from coterie.features.items.journal.journal import Journal
 from coterie.features.items.journal.manifest import require_valid_archive
+from coterie.features.items.ledger.hosts import Hosts
 from coterie.features.items.ledger.leases import Accepted, Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.ledger.machines import OWN_FAILURES_MAX
@@ -36,6 +38,7 @@ from coterie.features.items.messages import (
     Request,
     Welcome,
 )
+from coterie.features.items.plan import KNOWN_ITEMS_MAX, Item, Plan
 from coterie.features.items.records import Record, iter_records_untrusted
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.effects import StartTask
@@ -56,6 +59,8 @@ UNSENT_MESSAGES_MAX: Final = 100_000
 COMMIT_PAUSE_FACTOR: Final = 15
 """After a commit, the next waits this many times as long as it took, so that commits use a fixed share of the time."""
 COMMIT_PAUSE_S_MAX: Final = 1.0
+PAUSE_COMMIT_INTERVAL_S: Final = 10.0
+"""During a pause, nothing else may be committed, and a successor would wait for all of it again."""
 _SINGLE_COPY: Final = "some results are only on {} until another machine can take a copy"
 
 
@@ -72,7 +77,13 @@ class _Session:
 
 class Dispatcher:
     def __init__(
-        self, task: StartTask, items: ItemList, committer: Committer, crew: Crew, publish: Callable[[Journal], object]
+        self,
+        task: StartTask,
+        items: ItemList,
+        hosts: Hosts | None,
+        committer: Committer,
+        crew: Crew,
+        publish: Callable[[Journal], object],
     ) -> None:
         self._task = task
         self._node = crew.node
@@ -96,10 +107,8 @@ class Dispatcher:
         is_successor = task.attempt > 1
         self._awaited = set(crew.claims) if is_successor else set[Cid]()
         self._recovery_ends_at = now + RECOVERY_S_MAX
-        # The previous dispatcher may have started an item a moment ago.
-        starts_at = now + 1 / items.plan.rate if is_successor and items.plan.rate else -inf
-        journal = committer.journal
-        self.ledger = Ledger(items.plan, bytes(journal.find_finished()), journal.manifest.failed, starts_at)
+        self._committed_at = now
+        self.ledger = _restore_ledger(items.plan, committer.journal, hosts, now, is_successor=is_successor)
         self.ledger.expect(crew.slots)
         self.problem = ""
         """Why the remaining items cannot run."""
@@ -120,6 +129,7 @@ class Dispatcher:
             self._has_ended.set()
             for session in self._sessions.values():
                 session.scope.cancel()
+            self._committer.journal.manifest.pauses = self.ledger.list_pauses(trio.current_time())
             self._committer.append(self._pending)
 
     # -- pilots -------------------------------------------------------------------------------------------------------
@@ -180,6 +190,8 @@ class Dispatcher:
         records = {record.row.position: record for record in iter_records_untrusted(data)}
         for record in records.values():
             require_valid_archive(record.row)
+        report = self._drop_unusable(report, records)
+        self.ledger.apply_pauses(claim, report.request, report.pauses, trio.current_time())
         required = self.ledger.list_possible_results(claim, report.request, report.verdicts, report.closes_group)
         if not records.keys() >= required:
             raise BadMessage("a report lacks the record of an item")
@@ -191,21 +203,62 @@ class Dispatcher:
             _require_matching_verdicts(report, records)
             results = self.ledger.report(claim, report.request, report.verdicts, report.running, trio.current_time())
         machine = self._node.members.get_name(session.member)
-        self._pending += (self._complete(records[result.position], result, machine) for result in results)
+        added: list[str] = []
+        for result in results:
+            is_final = report.verdicts.get(result.position) is Verdict.FINAL
+            self._pending.append(self._complete(records[result.position], result, machine, is_final=is_final))
+            added += self._pending[-1].row.added
         self._pending_bytes += len(data)
         session.reported = report.serial
         self._needs_commit.set()
-        if self._pending_bytes > TAIL_BYTES_MAX:
+        if self._pending_bytes > TAIL_BYTES_MAX or self.ledger.is_short_of(added):
             self._commit_pause.cancel()
         for member in self.ledger.machines.ever_aside:
             name = self._node.members.get_name(PeerId(member))
             self._add_notice(f"set aside for a while: {name}: {OWN_FAILURES_MAX} of its failures succeeded elsewhere")
 
-    def _complete(self, record: Record, result: Accepted, machine: str) -> Record:
-        row = record.row._replace(
-            machine=machine, tries=result.tries, run_attempt=self._task.run_attempt, is_repeated=result.is_repeated
+    def _drop_unusable(self, report: Report, records: dict[int, Record]) -> Report:
+        """A try without a verdict counts as not started.
+
+        After a partition or a lost save, an earlier dispatcher can have given its position to another added item.
+        """
+        verdicts = report.verdicts.copy()
+        known_count = len(self._items)
+        for position, (row, _) in records.items():
+            is_added = self._items.plan.total <= position < len(self._items)
+            known_count += len(row.added)
+            if is_added and Item.decode(self._items.read(position)).text != row.item:
+                verdicts.pop(position, None)
+            elif known_count > KNOWN_ITEMS_MAX:
+                verdicts.pop(position, None)
+                self._stop(f"the list would have more than {KNOWN_ITEMS_MAX:,} items; add fewer")
+        return report if len(verdicts) == len(report.verdicts) else replace(report, verdicts=verdicts)
+
+    def _complete(self, record: Record, result: Accepted, machine: str, *, is_final: bool) -> Record:
+        plan = self._items.plan
+        row = record.row
+        item = Item.decode(self._items.read(row.position)) if plan.has_keys else Item(row.item)
+        lines = row.added if plan.can_add and not row.error else ()
+        added_start = len(self._items) if lines else 0
+        row = row._replace(
+            machine=machine,
+            tries=result.tries,
+            run_attempt=self._task.run_attempt,
+            is_repeated=result.is_repeated,
+            added=self._items.add(lines) if lines else (),
+            has_added=bool(lines),
+            added_start=added_start,
+            is_added=row.position >= plan.total - plan.pending,
+            is_final=is_final,
+            shift=item.shift,
+            key=item.key,
         )
         return Record(row, record.data)
+
+    def _stop(self, problem: str) -> None:
+        if not self._has_ended.is_set():
+            self.problem = problem
+            self._has_ended.set()
 
     def _add_notice(self, text: str) -> bool:
         is_new = self._committer.journal.add_notice(text)
@@ -216,11 +269,14 @@ class Dispatcher:
     # -- leases -------------------------------------------------------------------------------------------------------
 
     def _assign(self) -> None:
-        if self.ledger.is_complete or self.ledger.has_too_many_failures:
-            self._has_ended.set()
-            return
         plan = self._items.plan
-        stops_at_failure = plan.failures_max is not None or plan.is_grouped
+        if (self.ledger.is_complete and self.ledger.total == len(self._items)) or self.ledger.has_too_many_failures:
+            self._has_ended.set()
+        elif self.ledger.has_spent_budget:
+            self._stop(f"the run has reached --max-items {plan.items_max}, and further items remain")
+        if self._has_ended.is_set():
+            return
+        stops_at_failure = plan.count_allowed_failures(plan.total) is not None or plan.is_grouped
         welcome = Welcome(self.ledger.lanes_per_slot, stops_at_failure)
         for session in self._sessions.values():
             if session.welcome != welcome:
@@ -255,9 +311,10 @@ class Dispatcher:
             for notice in self._crew.notices:
                 self._add_notice(notice)
             self._assign()
-            if self._crew.problem and not self._has_ended.is_set():
-                self.problem = self._crew.problem
-                self._has_ended.set()
+            if self._crew.problem:
+                self._stop(self._crew.problem)
+            if self._committer.journal.manifest.pauses and now > self._committed_at + PAUSE_COMMIT_INTERVAL_S:
+                self._needs_commit.set()
             has_own_pilot = self._node.me in self._crew.claims.values()
             if self._node.local.is_winding_down and not has_own_pilot and not self._has_ended.is_set():
                 raise TryLater("its machine is draining or stopping")
@@ -269,7 +326,9 @@ class Dispatcher:
         while True:
             await self._needs_commit.wait()
             self._needs_commit = trio.Event()
-            started_at = trio.current_time()
+            started_at = self._committed_at = trio.current_time()
+            self._committer.journal.manifest.pauses = self.ledger.list_pauses(started_at)
+            added = [line for row, _ in self._pending for line in row.added]
             reported = [(session, session.reported) for session in self._sessions.values()]
             self._committer.append(self._pending)
             self._pending = []
@@ -278,6 +337,9 @@ class Dispatcher:
             self._assign()
             await self._committer.commit()
             self._readable = self._committer.committed
+            if added:
+                self.ledger.extend(added)
+                self._assign()
             if self._committer.has_lacked_copy and len(self._node.members.online) > 1:
                 self._add_notice(_SINGLE_COPY.format(self._node.members.get_name(self._node.me)))
             for session, serial in reported:
@@ -293,6 +355,18 @@ class Dispatcher:
                 await commits.wait()
         excerpt, records = self._readable.read(request.cursor)
         return Page(excerpt), b"".join(record.encode() for record in records)
+
+
+def _restore_ledger(plan: Plan, journal: Journal, hosts: Hosts | None, now: float, *, is_successor: bool) -> Ledger:
+    """A successor waits for one interval, because the previous dispatcher may have started an item a moment ago."""
+    manifest = journal.manifest
+    interval_s = max((1 / rate for rate in (plan.rate, plan.host_rate) if rate), default=0.0)
+    starts_at = now + interval_s if is_successor and interval_s else -inf
+    budget = plan.items_max - (manifest.done + manifest.failed - manifest.kept) if plan.items_max else inf
+    ledger = Ledger(plan, bytes(journal.find_finished()), manifest.failed, starts_at, hosts, budget)
+    for host, seconds in manifest.pauses.items():
+        ledger.pause(host, seconds, now)
+    return ledger
 
 
 def _require_matching_verdicts(report: Report, records: dict[int, Record]) -> None:

@@ -2,24 +2,29 @@
 
 import json
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from contextlib import ExitStack
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from pathlib import Path
-from tempfile import NamedTemporaryFile, TemporaryFile
-from typing import IO, Final
+from tempfile import NamedTemporaryFile
+from typing import Final
 
 import trio
 
+from coterie.actions.runner.jobs.feature_actions import OpenNamedDirectory
+from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.features.items.dispatcher.crew import Crew
 from coterie.features.items.dispatcher.dispatcher import Dispatcher
-from coterie.features.items.dispatcher.item_list import ItemList, extract_scheduled_archive
+from coterie.features.items.dispatcher.item_list import ItemList, extract_scheduled_archive, open_item_list_files
+from coterie.features.items.dispatcher.scheduled_record import ScheduledRecord
+from coterie.features.items.dispatcher.verdict import explain_failure
 from coterie.features.items.journal.committer import Committer
 from coterie.features.items.journal.journal import Journal
-from coterie.features.items.journal.manifest import Manifest
-from coterie.features.items.journal.stored import StoredJournals
-from coterie.features.items.plan import Plan, name_list, name_manifest
+from coterie.features.items.journal.manifest import Blob, Manifest
+from coterie.features.items.journal.stored import StoredJournals, list_workers
+from coterie.features.items.plan import name_list, name_manifest, name_rest
 from coterie.features.items.service import ItemsService
 from coterie.formats.map_progress import BatchProgress
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
@@ -43,6 +48,7 @@ class DispatcherJobs:
     repair: RepairClient
     publish: Callable[[StartTask, BatchProgress], None]
     scratch: Path
+    open_state: OpenNamedDirectory
 
     async def run(self, task: StartTask, log: LogWriter, store: ArtifactStore) -> TaskResult:
         """Raise UserError if another machine should continue."""
@@ -50,13 +56,18 @@ class DispatcherJobs:
         if run is None:
             raise TryLater("the run is no longer known")
         try:
-            with translate_disk_errors(self.scratch), TemporaryFile(dir=self.scratch) as file:
-                items = await self._load_items(task, store, file)
-                return await _Attempt(self, run, task, items, log, store).run()
+            with translate_disk_errors(self.scratch), ExitStack() as files:
+                items = await self.read_items(await self._fetch_list(task, store), files)
+                return await _Attempt(self, run, task, items, log, store, files).run()
         except BadMessage as error:
             return TaskResult("failure", reason=f"cannot read the list: {error}")
 
-    async def _load_items(self, task: StartTask, store: ArtifactStore, file: IO[bytes]) -> ItemList:
+    async def read_items(self, archive: Path, files: ExitStack) -> ItemList:
+        return await trio.to_thread.run_sync(
+            ItemList, archive, *files.enter_context(open_item_list_files(self.scratch))
+        )
+
+    async def _fetch_list(self, task: StartTask, store: ArtifactStore) -> Path:
         name = name_list(task.task)
         if not store.has_artifact(name) and task.source is not None:
             with NamedTemporaryFile(dir=self.scratch, prefix="upload-") as archive:
@@ -66,7 +77,7 @@ class DispatcherJobs:
         artifact = next((artifact for artifact in store.list_artifacts() if artifact.name == name), None)
         if artifact is None:
             raise BadMessage("the run has no items")
-        return await trio.to_thread.run_sync(ItemList, await store.fetch(artifact.blob), file)
+        return await store.fetch(artifact.blob)
 
 
 @dataclass(slots=True)
@@ -77,12 +88,17 @@ class _Attempt:
     items: ItemList
     log: LogWriter
     store: ArtifactStore
+    files: ExitStack
+    record: ScheduledRecord | None = None
 
     async def run(self) -> TaskResult:
         committer = await self._restore()
+        hosts = None
+        if self.items.plan.host_rate:
+            hosts = await trio.to_thread.run_sync(self.items.index_hosts, bytes(committer.journal.find_finished()))
         publish = partial(self._publish, committer.journal.manifest.done + committer.journal.manifest.failed)
         crew = Crew(self.jobs.journals.node, self.known_run, self.task.task)
-        dispatcher = Dispatcher(self.task, self.items, committer, crew, publish)
+        dispatcher = Dispatcher(self.task, self.items, hosts, committer, crew, publish)
         publish(committer.journal)
         try:
             with self.jobs.service.serve(self.task.claim, dispatcher):
@@ -94,9 +110,12 @@ class _Attempt:
                 await self._keep_results(committer)
             publish(committer.committed)
             raise
+        if self.record is not None:
+            await committer.commit()  # if the state is unavailable, a successor must find all results
+            await self.record.end(committer.journal)
         for notice in committer.journal.manifest.notices:
             self.log.handle_line(f"##[warning]{notice}")
-        reason = dispatcher.problem or _judge(self.items.plan, committer.journal.manifest)
+        reason = dispatcher.problem or explain_failure(self.items.plan, committer.journal.manifest)
         self.log.handle_line(reason or "All items have their results.")
         outputs = {"progress": json.dumps(asdict(publish(committer.journal))), "problem": dispatcher.problem}
         outputs = {name: value for name, value in outputs.items() if value}
@@ -107,22 +126,69 @@ class _Attempt:
         saves = journals.open_saves(self.known_run, self.task.task, self.task.claim)
         warnings: list[str] = []
         journal = await journals.restore(self.known_run, self.task.task, saves, warnings.append)
-        if journal is None or journal.manifest.total != self.items.plan.total:
-            journal = Journal(Manifest(self.items.plan.total, self.task.run_attempt))
-        # Only a user's rerun gives up on results. During a failover, their holders may just be restarting.
-        is_rerun = journal.manifest.run_attempt != self.task.run_attempt
-        if is_rerun and (lost := await journals.run_blobs.find_missing(journal.list_blobs())):
-            warnings.append("no machine that is online has some of the earlier results, so their items run again")
-            journal.drop(lost)
+        if journal is not None and journal.manifest.run_attempt != self.task.run_attempt:
+            journal = await self._drop_lost(journal, warnings.append)
+        rest = await self._apply_record(journal, warnings.append) if self.items.plan.record_state else None
+        plan = self.items.plan
+        if journal is None or journal.manifest.total - journal.manifest.added != plan.total:
+            manifest = Manifest(plan.total, self.task.run_attempt, listed=plan.total - plan.pending)
+            journal = Journal(replace(manifest, skipped=plan.skipped, items=rest))
+        await self._restore_added(journal)
         journal.take_over(self.task.claim, self.task.run_attempt)
         for warning in warnings:
             journal.add_notice(warning)
         self.log.handle_line(f"{journal.manifest.done:,} of {journal.manifest.total:,} items have already succeeded.")
         return Committer(self.task, journal, saves, journals.run_blobs, self.jobs.scratch)
 
+    async def _drop_lost(self, journal: Journal, warn: Callable[[str], None]) -> Journal | None:
+        """Only a user's rerun gives up on results. During a failover, their holders may just be restarting.
+
+        Return None if the list itself is lost in part, because the later items would get other positions.
+        """
+        manifest = journal.manifest
+        list_blobs = [segment.blob.cid for segment in manifest.segments if segment.adds]
+        list_blobs += [manifest.items.cid] if manifest.items else []
+        lost = await self.jobs.journals.run_blobs.find_missing(list({*journal.list_blobs(), *list_blobs}))
+        if lost:
+            warn("no machine that is online has some of the earlier results, so their items run again")
+            journal.drop(lost)
+        return None if any(blob in lost for blob in list_blobs) else journal
+
+    async def _apply_record(self, journal: Journal | None, warn: Callable[[str], None]) -> Blob:
+        """Replace the items by those that the schedule's record lacks, or lacked when the journal began."""
+        jobs = self.jobs
+        run_blobs = jobs.journals.run_blobs
+        directory = self.files.enter_context(create_temporary_tree(jobs.scratch, "upload-")) / "state"
+        state = jobs.open_state(self.task, self.items.plan.record_state, directory, self.log.handle_line)
+        self.record = ScheduledRecord(jobs.journals, self.known_run, self.task.task, state, directory)
+        await self.record.begin(warn)
+        rest = journal.manifest.items if journal is not None else None
+        if rest is None:
+            with NamedTemporaryFile(dir=jobs.scratch, prefix="upload-") as file:
+                await trio.to_thread.run_sync(self.record.write_rest, self.items, file)
+                rest = Blob(await run_blobs.store(Path(file.name), self.task.run, self.task.account), file.tell())
+            await run_blobs.copy(rest.cid, self.task.run)
+        await run_blobs.fetch(rest.cid, self.task.run, list_workers(self.known_run))
+        self.items = await jobs.read_items(await run_blobs.blobs.materialize(rest.cid), self.files)
+        self.store.add_artifact(Artifact(name_rest(self.task.task), rest.cid, rest.size))
+        self.log.handle_line(f"{self.items.plan.skipped:,} items are skipped, because earlier runs have done them.")
+        return rest
+
+    async def _restore_added(self, journal: Journal) -> None:
+        for segment in journal.manifest.segments:
+            for row in await self.jobs.journals.read_rows(self.known_run, segment) if segment.adds else ():
+                self.items.restore(row.added)
+        for row, _ in journal.tail:
+            self.items.restore(row.added)
+        if len(self.items) != journal.manifest.total:
+            raise BadMessage("its journal lacks some of the added items")
+
     def _publish(self, restored: int, journal: Journal) -> BatchProgress:
         manifest = journal.manifest
-        progress = BatchProgress(manifest.done, manifest.failed, restored, tuple(manifest.failures), manifest.total)
+        failures = tuple(manifest.failures)
+        progress = BatchProgress(
+            manifest.done, manifest.failed, restored, failures, manifest.total, manifest.output_bytes
+        )
         self.jobs.publish(self.task, progress)
         return progress
 
@@ -148,11 +214,3 @@ class _Attempt:
         await copy_artifact(self.jobs.repair, artifact, (), once=True)
         self.store.add_artifact(artifact)
         committer.committed = committer.journal.copy()
-
-
-def _judge(plan: Plan, manifest: Manifest) -> str:
-    """Return why the list has failed, or an empty string."""
-    unfinished = manifest.total - manifest.done - manifest.failed
-    if not unfinished and manifest.failed <= (plan.failures_max or 0):
-        return ""
-    return f"of {manifest.total} items, {manifest.failed} failed and {unfinished} did not finish"

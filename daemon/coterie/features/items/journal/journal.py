@@ -7,7 +7,7 @@ the journal that it has restored. A reader therefore needs only a `Cursor` to no
 import json
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import groupby
+from itertools import chain, groupby
 from typing import Final
 
 from coterie.features.items.journal.manifest import (
@@ -18,6 +18,8 @@ from coterie.features.items.journal.manifest import (
     Span,
     Writer,
     build_spans,
+    encode_spans,
+    iter_spans,
     merge_spans,
 )
 from coterie.features.items.records import Record, Row
@@ -25,6 +27,10 @@ from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedIte
 from coterie_protocols.names import Cid
 
 NOTICES_MAX: Final = 100
+QUOTED_CHARS_MIN: Final = 8
+"""A shorter item can occur in its error by chance."""
+TALLIES_MAX: Final = 300
+"""Further errors take the place of the rarest, so that one that begins late is still counted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +56,8 @@ class Excerpt:
     skipped: int = 0
     archives: tuple[str, ...] = ()
     """The first blob of each archive that the segment's rows may name. Any other has been lost, and repeated."""
+    listed: int = 0
+    skipped_items: int = 0
 
 
 @dataclass(slots=True)
@@ -63,7 +71,7 @@ class Journal:
     def copy(self) -> "Journal":
         """Return a journal that later changes of this one do not affect."""
         manifest = self.manifest
-        lists = ("segments", "archives", "writers", "repeated", "failures", "notices")
+        lists = ("segments", "archives", "writers", "repeated", "failures", "notices", "errors", "failed_on")
         return Journal(replace(manifest, **{name: getattr(manifest, name).copy() for name in lists}), self.tail.copy())
 
     def take_over(self, claim: str, run_attempt: int) -> None:
@@ -76,7 +84,10 @@ class Journal:
             manifest.failures = []
             manifest.notices = []
             manifest.failed = 0
-            manifest.done = self.find_finished().count(1)
+            manifest.errors = {}
+            manifest.failed_on = {}
+            manifest.pauses = {}
+            manifest.done = manifest.kept = self.find_finished().count(1)
 
     def list_blobs(self) -> list[Cid]:
         parts = (part for archive in self.manifest.archives for part in archive.parts)
@@ -104,12 +115,12 @@ class Journal:
         """Return a byte for each item, which is 1 if the current attempt of the run has its result."""
         manifest = self.manifest
         is_finished = bytearray(manifest.total)
-        spans = [
-            *(span for segment in manifest.segments for span in segment.succeeded),
-            *_list_succeeded(self.tail),
-            *(archive.items for archive in manifest.archives if not archive.is_repeated),
-            *manifest.repeated,
-        ]
+        spans = chain(
+            (span for segment in manifest.segments for span in iter_spans(segment.succeeded)),
+            _list_succeeded(self.tail),
+            (archive.items for archive in manifest.archives if not archive.is_repeated),
+            manifest.repeated,
+        )
         for span in spans:
             positions = range(span.start, min(span.end, manifest.total))
             is_finished[positions.start : positions.stop] = b"\1" * len(positions)
@@ -125,6 +136,13 @@ class Journal:
         manifest.failures += map(_describe_failure, failed[: FAILURES_MAX - len(manifest.failures)])
         manifest.failed += len(failed)
         manifest.done += len(rows) - len(failed)
+        for row in failed:
+            _tally(manifest.errors, _generalize_error(row))
+            _tally(manifest.failed_on, row.machine)
+        added = sum(len(row.added) for row in rows)
+        manifest.added += added
+        manifest.total += added
+        manifest.output_bytes += sum(map(_measure_output, rows))
         self.tail += records
 
     def add_notice(self, text: str) -> bool:
@@ -138,7 +156,9 @@ class Journal:
     def seal(self, blob: Blob) -> None:
         """Replace the tail by the segment that has its records."""
         first = min((row.position for row, _ in self.tail if not row.parts), default=None)
-        self.manifest.segments.append(Segment(blob, len(self.tail), first, _list_succeeded(self.tail)))
+        succeeded = encode_spans(_list_succeeded(self.tail))
+        adds = any(row.added for row, _ in self.tail)
+        self.manifest.segments.append(Segment(blob, len(self.tail), first, succeeded, adds))
         self.tail = []
 
     def read(self, cursor: Cursor) -> tuple[Excerpt, list[Record]]:
@@ -161,7 +181,10 @@ class Journal:
     def _describe(self, count: int, size: int) -> Excerpt:
         manifest = self.manifest
         cursor = Cursor(count, manifest.find_writer(count - 1))
-        return Excerpt(cursor, count == size, manifest.total, manifest.done, manifest.failed, tuple(manifest.notices))
+        excerpt = Excerpt(
+            cursor, count == size, manifest.total, manifest.done, manifest.failed, tuple(manifest.notices)
+        )
+        return replace(excerpt, listed=manifest.listed, skipped_items=manifest.skipped)
 
 
 def select_intact(records: Sequence[Record], archives: Container[str]) -> list[Record]:
@@ -180,6 +203,27 @@ def _iter_archives(rows: Sequence[Row], record: int) -> Iterator[Archive]:
         positions = [row.position for row in sharing]
         blobs = tuple(Blob(*part) for part in parts)
         yield Archive(blobs, Span(min(positions), max(positions) + 1), rows[start].is_repeated, record + start)
+
+
+def _measure_output(row: Row) -> int:
+    """An archive counts with its compressed size."""
+    if row.parts:
+        return sum(part.size for part in row.parts) if row.has_archived_files else 0
+    return row.inline_size - (row.stdout_size if row.error else 0)
+
+
+def _generalize_error(row: Row) -> str:
+    """An error often quotes its item."""
+    error = row.error
+    if len(row.masked_item) >= QUOTED_CHARS_MIN:
+        error = error.replace(row.masked_item, "{}")
+    return error.encode(errors="replace").decode()[:TEXT_CHARS_MAX]
+
+
+def _tally(counts: dict[str, int], text: str) -> None:
+    if text not in counts and len(counts) >= TALLIES_MAX:
+        del counts[min(counts, key=counts.__getitem__)]
+    counts[text] = counts.get(text, 0) + 1
 
 
 def _describe_failure(row: Row) -> FailedItem:

@@ -11,7 +11,7 @@ from zipfile import BadZipFile, ZipFile, ZipInfo
 from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.cluster.repair.local_files import BlobCid
-from coterie.features.items.plan import ITEMS_MAX
+from coterie.features.items.plan import KNOWN_ITEMS_MAX
 from coterie.features.items.records import Row
 from coterie.formats.map_progress import FailedItem
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
@@ -19,7 +19,7 @@ from coterie_protocols.errors import BadMessage
 
 MANIFEST_MEMBER: Final = "manifest.json"
 MANIFEST_BYTES_MAX: Final = 256 * 1024**2
-_Position = Annotated[int, Field(ge=0, le=ITEMS_MAX)]
+_Position = Annotated[int, Field(ge=0, le=KNOWN_ITEMS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +43,10 @@ class Segment:
     blob: Blob
     count: Annotated[int, Field(ge=1)]
     first: _Position | None
-    succeeded: tuple[Span, ...]
-    """The items that need no further try, apart from those that have an archive."""
+    succeeded: Annotated[str, Field(pattern=r"^([0-9]{1,8}(:[0-9]{1,8})?,)*$")]
+    """The items that need no further try, apart from those that have an archive. See `encode_spans`."""
+    adds: bool = False
+    """Whether any of its rows adds items."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,21 @@ class Manifest:
     failures: list[FailedItem] = field(default_factory=list[FailedItem])
     notices: list[str] = field(default_factory=list[str])
     """What the user has to know, such as which machines were set aside."""
+    added: _Position = 0
+    """How many of the `total` items the records have added."""
+    listed: _Position = 0
+    """How many of them the user has listed. All later ones were added, in this run or in an earlier one."""
+    skipped: _Position = 0
+    kept: _Position = 0
+    """How many of `done` are from earlier attempts of the run."""
+    output_bytes: int = 0
+    errors: dict[str, int] = field(default_factory=dict[str, int])
+    failed_on: dict[str, int] = field(default_factory=dict[str, int])
+    """How often each error and each machine occurs among the failures."""
+    pauses: dict[str, float] = field(default_factory=dict[str, float])
+    """The seconds that remained of each pause when this was committed."""
+    items: Blob | None = None
+    """The list of a schedule, without the items that its record had when the run began."""
     version: Literal[1] = 1
 
     def encode(self) -> bytes:
@@ -128,6 +145,26 @@ def require_valid_archive(row: Row) -> None:
 
 def build_spans(positions: Iterable[int]) -> Iterator[Span]:
     return merge_spans(Span(position, position + 1) for position in positions)
+
+
+def encode_spans(spans: Iterable[Span]) -> str:
+    """Write `GAP:LENGTH,` for each, or `GAP,` for a single item. The items of a crawl finish in no order."""
+    parts: list[str] = []
+    end = 0
+    for span in spans:
+        length = span.end - span.start
+        parts.append(f"{span.start - end}," if length == 1 else f"{span.start - end}:{length},")
+        end = span.end
+    return "".join(parts)
+
+
+def iter_spans(text: str) -> Iterator[Span]:
+    end = 0
+    for part in text.split(",")[:-1]:
+        gap, _, length = part.partition(":")
+        start = end + int(gap)
+        end = start + int(length or 1)
+        yield Span(start, end)
 
 
 def merge_spans(spans: Iterable[Span]) -> Iterator[Span]:

@@ -7,7 +7,8 @@ rows are in the order of their commits, and its outputs in the order of the list
 import io
 import json
 import zlib
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Final
 from zipfile import BadZipFile, ZipFile, ZipInfo
@@ -65,17 +66,33 @@ def _add_bytes(archive: ZipFile, name: str, data: bytes) -> None:
 
 def read_segment_untrusted(path: Path) -> list[Record]:
     """Raise BadMessage or OSError."""
+    with _open_segment(path) as archive:
+        return _read_records(archive)
+
+
+def read_rows_untrusted(path: Path) -> list[Row]:
+    """Raise BadMessage or OSError."""
+    with _open_segment(path) as archive:
+        return _read_rows(archive)
+
+
+def _read_rows(archive: ZipFile) -> list[Row]:
+    return list(map(decode_row_untrusted, parse_json_untrusted(archive.read(ROWS_MEMBER))))
+
+
+@contextmanager
+def _open_segment(path: Path) -> Generator[ZipFile]:
     try:
         with ZipFile(path) as archive:
             if sum(info.file_size for info in archive.infolist()) > SEGMENT_BYTES_MAX:
                 raise BadMessage("a segment of results is too large")
-            return _read_records(archive)
+            yield archive
     except (BadZipFile, zlib.error, EOFError, KeyError, TypeError, ValueError, OverflowError, RuntimeError) as error:
         raise BadMessage(f"a segment of results is malformed: {error}") from None
 
 
 def _read_records(archive: ZipFile) -> list[Record]:
-    rows = list(map(decode_row_untrusted, parse_json_untrusted(archive.read(ROWS_MEMBER))))
+    rows = _read_rows(archive)
     outputs = {member: io.BytesIO(archive.read(member)) for member in (STDOUT_MEMBER, FAILED_STDOUT_MEMBER)}
     files = (archive.read(info) for entry, info in iter_entries(archive) if not entry.is_directory)
 

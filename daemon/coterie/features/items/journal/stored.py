@@ -8,9 +8,10 @@ import trio
 from coterie.actions.runner.jobs.feature_actions import SavedParts
 from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.features.items.journal.journal import Journal
-from coterie.features.items.journal.manifest import decode_manifest_untrusted, read_manifest_untrusted
+from coterie.features.items.journal.manifest import Segment, decode_manifest_untrusted, read_manifest_untrusted
+from coterie.features.items.journal.segments import read_rows_untrusted
 from coterie.features.items.plan import name_manifest
-from coterie.features.items.records import iter_records_untrusted
+from coterie.features.items.records import Row, iter_records_untrusted
 from coterie.node.interface import Node
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.errors import BadMessage
@@ -36,6 +37,11 @@ class StoredJournals:
         await self.run_blobs.fetcher.require((manifest.blob,), list_workers(run))
         path = await self.run_blobs.blobs.materialize(manifest.blob)
         return Journal(await trio.to_thread.run_sync(read_manifest_untrusted, path))
+
+    async def read_rows(self, run: Run, segment: Segment) -> list[Row]:
+        await self.run_blobs.fetch(segment.blob.cid, run.id, list_workers(run))
+        path = await self.run_blobs.blobs.materialize(segment.blob.cid)
+        return await trio.to_thread.run_sync(read_rows_untrusted, path)
 
     async def restore(self, run: Run, task: str, saves: SavedParts, warn: Callable[[str], None]) -> Journal | None:
         """Return the newest journal of a dispatcher that has no result, or None if nothing was committed.

@@ -9,6 +9,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
+from coterie.features.items.ledger.hosts import Hosts
 from coterie.features.items.ledger.machines import Failure
 
 WAITING_MAX: Final = 10_000
@@ -36,12 +37,15 @@ class _Span:
 class Backlog:
     """An item is *fresh* until its first lease, and costs one byte. If it comes back, it *waits*, and goes first.
 
-    Each machine works through one pack of input files at a time, so that it need not fetch the others.
+    Each machine works through one pack of input files at a time, so that it need not fetch the others. With `hosts`,
+    those choose the fresh items, and delay the others. At most `budget` items stop being fresh.
     """
 
-    def __init__(self, is_fresh: bytearray, pack_starts: Sequence[int]) -> None:
+    def __init__(self, is_fresh: bytearray, pack_starts: Sequence[int], hosts: Hosts | None, budget: float) -> None:
+        self._hosts = hosts
+        self.budget = budget
         self._is_fresh = is_fresh
-        self._fresh_count = is_fresh.count(1)
+        self.fresh_count = is_fresh.count(1)
         bounds = sorted({0, len(is_fresh), *pack_starts})
         self._unopened = deque(_Span(start, end) for start, end in pairwise(bounds))
         self._opened: dict[str, _Span] = {}
@@ -54,10 +58,22 @@ class Backlog:
         self.suspects: dict[int, Work] = {}
 
     def __len__(self) -> int:
-        return self._fresh_count + len(self._waiting) + len(self.suspects)
+        return self.fresh_count + len(self._waiting) + len(self.suspects)
 
     def __contains__(self, position: int) -> bool:
         return bool(self._is_fresh[position]) or position in self._waiting or position in self.suspects
+
+    def extend(self, count: int) -> None:
+        """The `hosts` must have the new items."""
+        start = len(self._is_fresh)
+        self._is_fresh += b"\1" * count
+        self.fresh_count += count
+        if self._hosts is not None:
+            return
+        if self._unopened and self._unopened[-1].end == start:
+            self._unopened[-1].end += count
+        else:
+            self._unopened.append(_Span(start, start + count))
 
     def put(self, work: Work, due_at: float) -> None:
         if work.is_suspect:
@@ -69,23 +85,37 @@ class Backlog:
     def withdraw(self, position: int, number: int) -> Work | None:
         """Take an item for the try that a pilot says it has, unless the item is taken or has got beyond that try."""
         if self._is_fresh[position]:
-            self._is_fresh[position] = 0
-            self._fresh_count -= 1
-            return Work(position)
+            return self._begin(position)
         work = self._waiting.get(position)
         if work is None or len(work.failures) >= number:
             return None
         return self._waiting.pop(position)
 
+    def _begin(self, position: int) -> Work:
+        self._is_fresh[position] = 0
+        self.fresh_count -= 1
+        self.budget -= 1
+        return Work(position)
+
     def advance(self, now: float) -> None:
+        """A host releases one parked item at a time. The start of any of its items leads to the next release."""
         while self._delayed and self._delayed[0][0] <= now:
-            _, position = heapq.heappop(self._delayed)
-            if (work := self._waiting.get(position)) is not None:
-                failed_on = frozenset(failure.machine for failure in work.failures)
-                self._due.setdefault(failed_on, deque()).append(position)
+            self._make_due(heapq.heappop(self._delayed)[1])
+        for parked in self._hosts.advance(now) if self._hosts is not None else ():
+            while parked and not self._make_due(parked.popleft()):
+                pass
+
+    def _make_due(self, position: int) -> bool:
+        """Return False if the item has been withdrawn."""
+        work = self._waiting.get(position)
+        if work is not None:
+            failed_on = frozenset(failure.machine for failure in work.failures)
+            self._due.setdefault(failed_on, deque()).append(position)
+        return work is not None
 
     def get_next_due(self) -> float:
-        return self._delayed[0][0] if self._delayed else inf
+        host_due_at = inf if self._hosts is None else self._hosts.get_next_due()
+        return min(host_due_at, self._delayed[0][0] if self._delayed else inf)
 
     def take(self, machine: str, usable: AbstractSet[str]) -> Work | None:
         """Return the next item for a machine, given all machines that could take one."""
@@ -102,18 +132,22 @@ class Backlog:
             if not self._due[failed_on]:
                 del self._due[failed_on]
             work = self._waiting.get(position)
-            if work is not None and failed_on == {failure.machine for failure in work.failures}:
+            if work is None or failed_on != {failure.machine for failure in work.failures}:
+                continue
+            if self._hosts is None or not self._hosts.is_cooling(position):
                 return self._waiting.pop(position)
+            self._hosts.park(position)
 
     def _take_fresh(self, machine: str) -> Work | None:
-        if not self._fresh_count or len(self._waiting) >= WAITING_MAX:
+        if not self.fresh_count or len(self._waiting) >= WAITING_MAX or self.budget <= 0:
             return None
+        if self._hosts is not None:
+            position = self._hosts.take_fresh(self._is_fresh)
+            return None if position is None else self._begin(position)
         span = self._opened.get(machine)
         while span is None or not self._trim(span):
             span = self._opened[machine] = self._open_next()
-        self._is_fresh[span.start] = 0
-        self._fresh_count -= 1
-        return Work(span.start)
+        return self._begin(span.start)
 
     def _open_next(self) -> _Span:
         if self._unopened:

@@ -45,6 +45,8 @@ class Lease:
 class Verdict(StrEnum):
     SUCCEEDED = "succeeded"
     FAILED = "failed"
+    FINAL = "final"
+    """It has failed, and has asked for no retry."""
     KILLED = "killed"
     """It was the only try on its pilot when all of that job's processes were killed, as at the memory limit."""
     KILLED_WITH_OTHERS = "killed-with-others"

@@ -8,17 +8,20 @@ Invariants, which `check_invariants` verifies:
 - A try counts only if the ledger has its lease. Once a pilot has left, its items are leased again, and any late report
   is ignored. Each item is therefore accepted at most once.
 - A lease is granted only while fewer than `plan.jobs` exist, and with a rate, it has a single try.
+- With `hosts`, no try is granted while its host is cooling.
 """
 
 import heapq
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil, inf
 from typing import Final
 
+from coterie.features.items.host_names import find_host
 from coterie.features.items.ledger.backlog import Backlog, Work
 from coterie.features.items.ledger.group import Group
+from coterie.features.items.ledger.hosts import LATENESS_S_MAX, Hosts
 from coterie.features.items.ledger.leases import Accepted, Lease, Step, Try, Verdict
 from coterie.features.items.ledger.machines import Failure, Machines
 from coterie.features.items.plan import Plan
@@ -28,8 +31,9 @@ LEASE_S: Final = 0.2
 """A lease has as many items as are expected to take this long, so that short ones need no round trip each."""
 LEASE_ITEMS_MAX: Final = 256
 LANES_PER_SLOT_MAX: Final = 128
-LATENESS_S_MAX: Final = 0.01
-"""How much of a start's delay the next start may make up for. Timers are late, so a high rate would not be reached."""
+WAITING_LANES_PER_SLOT: Final = 8
+"""The default with a host rate, whose items mostly wait for servers."""
+PAUSE_S_MAX: Final = 3600.0
 _FORGOTTEN: Final = Failure("", -1)
 """A failure that only an earlier dispatcher has seen."""
 
@@ -75,16 +79,30 @@ class _Pilot:
 
 
 class Ledger:
-    """Pilots are identified by their claims. `is_finished` has a 1 for each item that already has its result."""
+    """Pilots are identified by their claims. `is_finished` has a 1 for each item that already has its result.
 
-    def __init__(self, plan: Plan, is_finished: bytes, failed_count: int = 0, starts_at: float = -inf) -> None:
+    With a host rate, `hosts` must have all items. `budget` is how many of the others may still start.
+    """
+
+    def __init__(
+        self,
+        plan: Plan,
+        is_finished: bytes,
+        failed_count: int = 0,
+        starts_at: float = -inf,
+        hosts: Hosts | None = None,
+        budget: float = inf,
+    ) -> None:
         self._plan = plan
+        self._hosts = hosts
+        self._pauses: dict[str, float] = {}
+        """When each ends, by host. Without a host rate, the only one is that of the list."""
         self._group_size = plan.batch_size if plan.is_grouped else 1
         self._is_finished = bytearray(is_finished)
         self._unfinished_count = is_finished.count(0)
-        is_fresh = bytearray(plan.total)
+        is_fresh = bytearray(len(is_finished))
         is_fresh[:: self._group_size] = is_finished[:: self._group_size].translate(b"\1\0" + bytes(254))
-        self._backlog = Backlog(is_fresh, plan.pack_starts)
+        self._backlog = Backlog(is_fresh, plan.pack_starts, hosts, budget)
         self._pilots: dict[str, _Pilot] = {}
         self._expected: Mapping[str, int] = {}
         self._lease_count = 0
@@ -98,21 +116,63 @@ class Ledger:
         self.failed_count = failed_count
 
     @property
+    def total(self) -> int:
+        return len(self._is_finished)
+
+    @property
+    def has_spent_budget(self) -> bool:
+        """Whether all items that could start have their results, and others remain."""
+        return self._backlog.budget <= 0 < self._unfinished_count == self._backlog.fresh_count
+
+    @property
     def is_complete(self) -> bool:
         return not self._unfinished_count
 
     @property
     def has_too_many_failures(self) -> bool:
-        return self._plan.failures_max is not None and self.failed_count > self._plan.failures_max
+        """Once items add others, a percentage is certain to be exceeded only if it is so for the most that may run."""
+        is_growing = self._plan.pending or self.total > self._plan.total
+        allowed = self._plan.count_allowed_failures(self._plan.items_max if is_growing else self.total)
+        return allowed is not None and self.failed_count > allowed
 
     @property
     def lanes_per_slot(self) -> int:
         """How many tries must share each slot to reach `plan.jobs`. The first pilot must not take all of them."""
+        if self._hosts is not None and not self._plan.jobs and not self._plan.reservations:
+            return WAITING_LANES_PER_SLOT
         ready = [pilot for pilot in self._pilots.values() if pilot.is_ready and pilot.has_had_slots]
         machines = {pilot.machine for pilot in ready}
         coming = sum(slots for machine, slots in self._expected.items() if machine not in machines)
         slots = max(1, self._plan.reservations, coming + sum(pilot.slots for pilot in ready))
         return min(LANES_PER_SLOT_MAX, max(1, ceil(self._plan.jobs / slots)))
+
+    def extend(self, items: Sequence[str]) -> None:
+        """Add new items at the end of the list."""
+        if self._hosts is not None:
+            for item in items:
+                self._hosts.append(find_host(item), is_fresh=True)
+        self._is_finished += bytes(len(items))
+        self._unfinished_count += len(items)
+        self._backlog.extend(len(items))
+
+    def is_short_of(self, items: Iterable[str]) -> bool:
+        """Return whether a lane or a host may be idle until these items are added."""
+        if self._hosts is not None:
+            return not all(self._hosts.has_fresh(find_host(item)) for item in items)
+        return any(items) and len(self._backlog) <= self._lease_count
+
+    def pause(self, host: str, seconds: float, now: float) -> None:
+        until = self._pauses[host] = max(self._pauses.get(host, now), now + min(seconds, PAUSE_S_MAX))
+        if self._hosts is not None:
+            self._hosts.pause(host, until)
+        else:
+            self._next_start_at = max(self._next_start_at, until)
+            self._last_start = None
+
+    def list_pauses(self, now: float) -> dict[str, float]:
+        """Return the seconds that remain of each, because a successor has another clock."""
+        self._pauses = {host: until for host, until in self._pauses.items() if until > now}
+        return {host: until - now for host, until in self._pauses.items()}
 
     # -- pilots -------------------------------------------------------------------------------------------------------
 
@@ -134,7 +194,7 @@ class Ledger:
             self._hold(pilot, replace(lease, step=Step.SEPARATE), kept, now)
 
     def _withdraw(self, attempt: Try) -> Work | None:
-        if not 0 <= attempt.position < self._plan.total or not 1 <= attempt.number <= self._plan.retries + 1:
+        if not 0 <= attempt.position < self.total or not 1 <= attempt.number <= self._plan.retries + 1:
             return None
         work = self._backlog.withdraw(attempt.position, attempt.number)
         if work is not None:
@@ -236,6 +296,8 @@ class Ledger:
         takes_suspect = claim == self._isolating and bool(suspects)
         if (pilot.held or pilot.groups) and (pilot.is_exclusive or takes_suspect):
             return []
+        if takes_suspect and self._hosts is not None and self._hosts.is_cooling(next(iter(suspects))):
+            return []
         pilot.is_exclusive = takes_suspect
         if takes_suspect:
             return [suspects.pop(next(iter(suspects)))]
@@ -246,7 +308,7 @@ class Ledger:
         return taken
 
     def _size_lease(self, pilot: _Pilot) -> int:
-        if self._plan.rate:
+        if self._plan.rate or self._hosts is not None:
             return 1
         size = min(pilot.lease_size, self._plan.batch_size or LEASE_ITEMS_MAX)
         if self._plan.is_grouped:
@@ -281,6 +343,9 @@ class Ledger:
     def _hold(self, pilot: _Pilot, lease: Lease, taken: Iterable[Work], now: float) -> _Held:
         held = pilot.held[lease.request] = _Held(lease, {work.position: work for work in taken}, now)
         self._lease_count += 1
+        if self._hosts is not None:
+            for position in held.work:
+                self._hosts.record_start(position, now)
         return held
 
     # -- reports ------------------------------------------------------------------------------------------------------
@@ -298,9 +363,15 @@ class Ledger:
         return {
             position
             for position, work in held.work.items()
-            if verdicts.get(position) is Verdict.SUCCEEDED
+            if verdicts.get(position) in (Verdict.SUCCEEDED, Verdict.FINAL)
             or (verdicts.get(position) in (Verdict.FAILED, Verdict.KILLED) and self._build_try(work).is_last)
         }
+
+    def apply_pauses(self, claim: str, request: int, pauses: Mapping[int, float], now: float) -> None:
+        """Call it before `report`, with the seconds that the failed tries have asked for, by position."""
+        held = self._pilots[claim].held.get(request)
+        for position in pauses.keys() & held.work.keys() if held is not None else ():
+            self.pause("" if self._hosts is None else self._hosts.get_name(position), pauses[position], now)
 
     def report(
         self, claim: str, request: int, verdicts: Mapping[int, Verdict], running: int | None, now: float
@@ -343,7 +414,7 @@ class Ledger:
         tries = len(work.failures) + 1
         if verdict is Verdict.SUCCEEDED:
             self.machines.record_success(pilot.machine, work.failures, now)
-        elif tries <= self._plan.retries:
+        elif tries <= self._plan.retries and verdict is not Verdict.FINAL:
             work.failures += (self.machines.record_failure(pilot.machine),)
             self._backlog.put(work, now + compute_retry_delay(tries))
             return None
@@ -362,7 +433,8 @@ class Ledger:
             if verdict is Verdict.KILLED:  # its pilot is about to leave, and the next one must get further
                 self._killers.add(work.position)
             group.head.is_suspect |= verdict is Verdict.KILLED_WITH_OTHERS
-            if verdict is Verdict.SUCCEEDED or (verdict is Verdict.FAILED and tries > self._plan.retries):
+            is_last_failure = verdict is Verdict.FINAL or (verdict is Verdict.FAILED and tries > self._plan.retries)
+            if verdict is Verdict.SUCCEEDED or is_last_failure:
                 group.tries[work.position] = tries
                 continue
             if verdict is Verdict.FAILED:
@@ -397,7 +469,7 @@ class Ledger:
     def check_invariants(self) -> None:
         """Raise AssertionError. This takes linear time, and is meant for tests."""
         taken = [work.position for pilot in self._pilots.values() for work in pilot.iter_work()]
-        for position in range(self._plan.total):
+        for position in range(self.total):
             head = position - position % self._group_size
             places = self._is_finished[position] + (head in self._backlog) + taken.count(head)
             assert places == 1, f"item {position} is in {places} places"

@@ -16,7 +16,7 @@ from coterie.features.items.executor_frames import SETTINGS_VARIABLE, SOCKET_VAR
 from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
-from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
 from coterie_protocols.names import PILOT_ACTION
 from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.lists.jobs import find_dispatcher
@@ -60,7 +60,7 @@ def _find_assignment(services: PilotServices, call: ActionCall, job: RunningJob)
         raise ActionFailed(f"{PILOT_ACTION} is only for the jobs that `coterie exec` generates")
     owner = node.runs.get_owners(run)[-1]
     account = None if owner == node.me else owner
-    is_serial = call.inputs.get(JOBS_INPUT) == "1" or bool(services.serial_runs.get(run.id))
+    is_serial = call.inputs.get(SERIAL_INPUT) == "true" or bool(services.serial_runs.get(run.id))
     return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher.id, account, is_serial)
 
 

@@ -19,6 +19,7 @@ class Progress:
     """The positions that the ledger still counts as this lane's."""
     verdicts: dict[int, Verdict] = field(default_factory=dict[int, Verdict])
     records: list[Record] = field(default_factory=list[Record])
+    pauses: dict[int, float] = field(default_factory=dict[int, float])
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,12 +62,13 @@ class Reports:
         lease = progress.lease
         self._serial += 1
         closes_group = lease.step is Step.CLOSE_GROUP and bool(progress.records)
-        report = Report(self._serial, lease.request, progress.verdicts, running, closes_group)
+        report = Report(self._serial, lease.request, progress.verdicts, running, closes_group, progress.pauses)
         data = b"".join(record.encode() for record in progress.records)
         self._uncommitted.append(_Sent(lease, report, data))
         self.outbox.put(report, data)
         progress.verdicts = {}
         progress.records = []
+        progress.pauses = {}
         progress.unreported &= {running}
         if running is None:
             del self.active[lease.request]

@@ -12,6 +12,7 @@ from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecutor, ToExecutor
 from coterie.features.items.ledger.leases import Verdict
+from coterie.features.items.ledger.ledger import PAUSE_S_MAX
 from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, NeedsSerialPilot
 from coterie.features.items.pilot.reports import Progress, Reports
@@ -36,7 +37,7 @@ LEASE_BYTES_MAX: Final = 64 * INLINE_BYTES_MAX
 EXIT_WAIT_S_MAX: Final = 15.0
 """How long a lane whose socket has closed waits to learn why."""
 _PART_NAME: Final = re.compile(r"results-[0-9a-f]{32}")
-_MALFORMED: Final = (BadMessage, KeyError, TypeError, ValueError, UnexpectedFile)
+_MALFORMED: Final = (BadMessage, KeyError, TypeError, ValueError, OverflowError, UnexpectedFile)
 
 
 @dataclass(frozen=True, slots=True)
@@ -191,6 +192,10 @@ class SandboxedExecutor:
         position = _get_leased_position(progress, frame)
         has_failed = frame["has_failed"] or archive.problem
         progress.verdicts[position] = Verdict.FAILED if has_failed else Verdict.SUCCEEDED
+        if has_failed and frame["is_final"]:
+            progress.verdicts[position] = Verdict.FINAL
+        if has_failed and frame["pause_s"] > 0:
+            progress.pauses[position] = min(float(frame["pause_s"]), PAUSE_S_MAX)
         if frame["row"] is not None:
             row, data = decode_record_untrusted(frame["row"], data)
             if row.parts:
@@ -235,7 +240,7 @@ def _describe_lease(progress: Progress) -> dict[str, object]:
 
 def _iter_pieces(lines: list[bytes]) -> Iterator[Piece]:
     for line in lines:
-        file = Item.decode(line).file if line.startswith(b"[") else None
+        file = None if line.startswith(b'"') else Item.decode(line).file
         if file is not None and file.pieces is not None:
             yield from file.pieces
 

@@ -1,0 +1,157 @@
+"""The record of `--done`, and what a try can ask for."""
+
+import io
+from email.utils import formatdate
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from coterie.features.exec.executor.requests import Requests, Retry
+from coterie.features.exec.lists.done_file import DoneFile
+from coterie.features.exec.lists.order import ResultOrder
+from coterie.features.items.done_record import HEADER, DoneRecord, compute_key
+from coterie.features.items.host_names import find_host
+from coterie.features.items.plan import ITEMS_MEMBER, Item
+from coterie.features.items.records import Record, Row
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.errors import UserError
+from support.exec_submission import Submitted
+
+
+def build_row(item: str, *added: str, **fields) -> Row:
+    row = Row(0, item, 0, "", 0, 0, added=added, has_added=bool(added), key=compute_key(item).hex())
+    return row._replace(**fields)
+
+
+def read(content: bytes) -> DoneRecord:
+    return DoneRecord.read(io.BytesIO(content), "record")
+
+
+def write_crawl() -> bytes:
+    record = DoneRecord()
+    rows = (
+        build_row("seed", "a", "b", "dead", "flaky"),
+        build_row("a", "c", is_added=True),
+        build_row("dead", error="404", is_final=True),
+        build_row("flaky", error="500"),
+    )
+    return HEADER + b"".join(record.add_result(row, "run") for row in rows)
+
+
+def test_a_record_that_is_cut_off_anywhere_loses_no_item_and_can_be_continued() -> None:
+    content = write_crawl()
+    for size in range(len(content) + 1):
+        file = io.BytesIO(content[:size])
+        record = DoneRecord.read(file, "record")
+        known = {*record.finished, *record.pending}
+        for parent, children in (("seed", ("a", "b", "dead", "flaky")), ("a", ("c",))):
+            assert compute_key(parent) not in record.finished or known >= set(map(compute_key, children))
+        file.write(record.add_result(build_row("later"), "run"))
+        assert read(file.getvalue()) == record
+
+
+@pytest.mark.parametrize("save", [bytes, lambda text: b"\xef\xbb\xbf" + text.replace(b"\n", b"\r\n") + b"\r\n"])
+def test_a_repeated_crawl_runs_its_seeds_and_what_is_unfinished(save) -> None:
+    record = read(save(write_crawl()))
+    assert list(record.pending.values()) == ["b", "flaky", "c"]
+    assert [record.skips(compute_key(item)) for item in ("seed", "dead", "flaky")] == [False, True, False]
+    assert record.has_result(build_row("seed"), "run")
+    assert not record.has_result(build_row("seed"), "next run")
+    record.add_result(build_row("seed"), "a run in which the page had no links")
+    assert not record.skips(compute_key("seed"))
+
+
+@given(st.binary(max_size=40) | st.sampled_from([b'{"done": 1}', b'{"added": "-x"}', b'{"output": 1}', b"[1]", b"1"]))
+def test_a_damaged_line_is_named_or_harmless(line: bytes) -> None:
+    try:
+        record = read(write_crawl() + line + b"\n")
+    except UserError as error:
+        assert "of record is damaged" in error.message  # noqa: PT017 - only some lines are refused
+    else:
+        assert record == read(write_crawl())
+
+
+def test_another_file_is_not_taken_for_a_record_and_two_commands_cannot_share_one(tmp_path) -> None:
+    (tmp_path / "urls").write_text("https://example.org/")
+    with pytest.raises(UserError, match="is not a record"), DoneFile.open(tmp_path / "urls"):
+        pass
+    assert (tmp_path / "urls").read_text() == "https://example.org/"
+    with (
+        DoneFile.open(tmp_path / "r"),
+        pytest.raises(UserError, match="another command"),
+        DoneFile.open(tmp_path / "r"),
+    ):
+        pass
+
+
+def test_repeated_items_count_separately_and_keep_their_numbers(tmp_path, monkeypatch) -> None:
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    Path("list").write_text("a\nb\na\nc\n")
+    Path("record").write_bytes(HEADER + DoneRecord().add_result(build_row("a"), "run"))
+    Path("other.done").write_bytes(HEADER)
+    submitted = Submitted(["--each", "list", "--done", "record", "echo"])
+    items = list(map(Item.decode, submitted.read("command.items", ITEMS_MEMBER).splitlines()))
+    assert [(item.text, position + item.shift + 1) for position, item in enumerate(items)] == [
+        ("b", 2),
+        ("a", 3),
+        ("c", 4),
+    ]
+    assert b"coterie.done" not in (tmp_path / "source.tar").read_bytes()
+
+
+def test_added_items_follow_the_listed_ones_in_the_order_of_their_arrival() -> None:
+    order = ResultOrder(2, io.BytesIO(), is_ordered=True)
+    order.grow(5)
+    records = (Record(build_row("item", position=position)) for position in (0, 3, 2, 1, 4))
+    assert [passed.row.position for record in records for passed in order.add(record)] == [0, 1, 3, 2, 4]
+
+
+@pytest.mark.parametrize(
+    ("item", "host"),
+    [
+        ("https://user:word@Example.ORG.:8443/a?b=http://other", "example.org"),
+        ('{"name": "a b", "url": "http://first?x", "next": "http://second/"}', "first"),
+        ("http://[::1]:80/", "[::1]"),
+        ("example.org/page", "example.org"),
+        ('{"name": "a.b"}', ""),
+    ],
+)
+def test_the_host_is_that_of_the_first_url(item: str, host: str) -> None:
+    assert find_host(item) == host
+
+
+def test_added_lines_are_read_as_a_list_is(tmp_path) -> None:
+    requests = Requests(tmp_path, can_add=True)
+    (tmp_path / "add").write_bytes(b"\xef\xbb\xbfa\r\n\n b\na\nlast")
+    assert requests.take_added() == ("a", " b", "last")
+    assert requests.take_added() == ()
+
+
+@pytest.mark.parametrize(
+    ("content", "can_add", "cause"),
+    [
+        (b"a\n-o/x\n", True, "starts with"),
+        (b"\xff", True, "UTF-8"),
+        (b"a\0", True, "not text"),
+        (b"a", False, "single"),
+    ],
+)
+def test_a_line_that_cannot_be_added_fails_its_item(tmp_path, content: bytes, can_add: bool, cause: str) -> None:
+    (tmp_path / "add").write_bytes(content)
+    with pytest.raises(UserError, match=cause):
+        Requests(tmp_path, can_add=can_add).take_added()
+    assert not (tmp_path / "add").exists()
+
+
+def test_a_retry_takes_seconds_a_date_or_never(tmp_path) -> None:
+    def take(text: str) -> Retry:
+        (tmp_path / "retry").write_text(text)
+        return Requests(tmp_path, can_add=True).take_retry()
+
+    assert [take("2.5\n"), take("Never\r\n"), take("\n")] == [Retry(2.5), Retry(is_final=True), Retry()]
+    assert 500 < take(formatdate(unix_ms() / 1000 + 600, usegmt=True)).pause_s <= 600
+    with pytest.raises(UserError, match="'soon'"):
+        take("soon")
