@@ -89,7 +89,22 @@ def test_a_closed_pipe_records_nothing_and_an_emptied_file_gets_a_warning(user) 
     assert (user.home / "output").read_text() == "new c\n"
     assert "instead of >" in messages
     assert "has changed" in messages
-    assert "has changed" not in user.run(*command)[1]
+    with (user.home / "output").open("wb") as output:
+        messages = finish(user.start(*command, stdout=output), 0)[1]
+    assert "instead of >" in messages
+    assert "has changed" not in messages
+    assert "would overwrite the record" in user.run("--failed", "list.done", *command, code=2)[1]
+
+
+def test_a_command_cancels_the_run_that_a_killed_one_has_left(user) -> None:
+    user.write("list", "a\nb\n")
+    command = ("--each", "list", "--done", "list.done", "sh", "-c", 'echo "$1"; [ "$1" != "$SLOW" ] || sleep 600', "sh")
+    with user.start("--env", "SLOW=b", *command) as process:
+        assert process.stdout.readline() == b"a\n"
+        process.kill()
+    left = user.daemon.client.runs(1)["runs"][0]["run"]
+    assert f"cancelled run {left[:12]}" in user.run(*command)[1]
+    assert user.daemon.client.run(left)["status"] == "cancelled"
 
 
 def test_an_item_does_not_replace_the_file_of_a_skipped_one(user) -> None:
@@ -119,6 +134,8 @@ def test_an_endless_crawl_stops_and_continues(user) -> None:
     assert (user.tree / "rest").read_text() == "5\n"
     assert user.run("--resume", find_run(messages), "--done", "site.done", code=1)[0] == b"5\n6\n7\n8\n"
     assert user.run(*options, "--done", "site.done", "--env", "LAST=10", *COUNT)[0] == b"1\n9\n10\n"
+    lines = map(json.loads, (user.tree / "site.done").read_text().splitlines())
+    assert [line["number"] for line in lines if "number" in line] == list(range(2, 11))
 
 
 def test_a_failure_names_its_commonest_error_and_never_ends_the_retries(user) -> None:

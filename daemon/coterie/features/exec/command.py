@@ -180,6 +180,7 @@ def exec_command(
     destination = Destination(os.getcwd(), options.outputs)
     change_target = _find_change_target(options.branch, apply=options.apply)
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json and is_waiting, change_target)
+    _require_distinct(options.done, failed)
     with _open_scratch() as scratch, _open_done(options.done) as done:
         session = Session(get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)
@@ -242,6 +243,7 @@ def output_command(
     if since is not None and (target is None or failed is not None):
         raise UserError("--since needs a name, and cannot be used with --failed", "for example: prices --since 7d")
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
+    _require_distinct(done, failed)
     with _open_scratch() as scratch, _open_done(done) as done_file:
         delivery = replace(delivery, done=done_file)
         session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
@@ -263,6 +265,11 @@ def _open_scratch() -> Generator[Path]:
         raise
     except OSError as error:
         raise UserError(f"cannot use {error.filename or 'a file'}: {error.strerror}") from None
+
+
+def _require_distinct(done: Path | None, failed: Path | None) -> None:
+    if done is not None and failed is not None and done.resolve() == failed.resolve():
+        raise UserError(f"--failed would overwrite the record {done}", "name another file")
 
 
 def _open_done(path: Path | None) -> "AbstractContextManager[DoneFile | None]":

@@ -14,7 +14,7 @@ from coterie.cli.render.formatting import format_local_time
 from coterie.cli.render.output import print_for_scripts, print_json, print_message, print_success
 from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute
+from coterie.client.calls.connection import OptionalRoute, RequestRejected
 from coterie.features.exec.history import describe_retention, read_since
 from coterie.features.exec.independence import secure_inputs
 from coterie.features.exec.invocation import STEP
@@ -58,13 +58,16 @@ class Session:
         from coterie.features.exec.submission import Submission
 
         submitted_ns = unix_ms() * 1_000_000
-        submission = Submission(self.client, options, self.scratch, self.delivery.done)
+        done = self.delivery.done
+        submission = Submission(self.client, options, self.scratch, done)
         if self.delivery.list_options:
             submission.require_queue(self.delivery.list_options)
         if options.has_items and not submission.item_count:
             print_message(
                 f"{'all items are done' if submission.items else 'the list has no items'}, so nothing was started"
             )
+            if done is not None:
+                done.check_output(self.delivery.shown.stdout)
             if self.delivery.failed_file is not None:
                 self.delivery.failed_file.write_bytes(b"")
             return 1 if self.detach or options.cron else 0
@@ -72,7 +75,11 @@ class Session:
             request = submission.upload()
         if options.cron:
             return self._register(str(options.name), request)
+        if done is not None and done.record.attended_run:
+            self._cancel_abandoned(done.record.attended_run)
         run = self.client.submit(request)
+        if done is not None and not self.detach:
+            done.note_attended(run["run"])
         if options.outputs:
             write_record(f"run {run['run']}", self.delivery.destination)
         target = self.delivery.change_target
@@ -85,6 +92,18 @@ class Session:
         elif request["artifacts"]:
             threading.Thread(target=secure_inputs, args=(self.client, run["run"], state_name), daemon=True).start()
         return replace(self, delivery=replace(self.delivery, change_target=target, first_run=run["run"]))._finish(run)
+
+    def _cancel_abandoned(self, run_id: str) -> None:
+        """Its command has ended, because this one has the record. Both runs would start the same items."""
+        try:
+            run = self.client.run(run_id)
+        except RequestRejected:  # it has expired, or belongs to another coterie
+            return
+        if run["status"] not in RUN_FINISHED:
+            self.client.cancel(run_id, "another command continues its record")
+            print_message(
+                f"cancelled run {run_id[:RUN_CHARS_SHOWN]}, which an earlier command with this record has left"
+            )
 
     def _register(self, name: str, request: dict[str, Any]) -> int:
         registration = self.client.register({"name": name, "overlap": "skip", "submit": request})

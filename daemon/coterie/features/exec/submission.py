@@ -44,7 +44,9 @@ from coterie_protocols.resources import parse_request
 if TYPE_CHECKING:
     from coterie.features.exec.lists.done_file import DoneFile
     from coterie.features.exec.lists.inputs import InputPacker
+    from coterie.features.exec.lists.submission import Fleet
     from coterie.features.exec.lists.unfinished import Unfinished
+    from coterie.features.items.plan import Plan
 
 T = TypeVar("T")
 
@@ -75,6 +77,7 @@ class Submission:
         if self._has_repository:
             machines = select_machines_with_git(machines)
             labels.append(GIT_LABEL)
+        self._labels = labels
         self._slots = count_slots(machines, labels)
         self._machine_count = len(machines)
         self._batch_reason = explain_batches(members, machines)
@@ -100,22 +103,32 @@ class Submission:
         """A schedule gets all items with their keys, because each of its runs selects for itself."""
         if self._done is None:
             return None
-        from coterie.features.exec.lists.submission import choose_items_max
         from coterie.features.exec.lists.unfinished import Unfinished
         from coterie.features.items.done_record import DoneRecord
 
         options = self._options
-        items_max = choose_items_max(options, len(self.items)) if options.can_add else 0
+        plan = self._plan_whole_list()
         if options.cron:
-            return Unfinished(DoneRecord(), self.items, self._files, items_max)
+            return Unfinished(DoneRecord(), self.items, self._files, plan)
         self._done.note_command(options)
-        unfinished = Unfinished(self._done.record, self.items, self._files, items_max)
+        unfinished = Unfinished(self._done.record, self.items, self._files, plan)
         unfinished.report(self._done.path)
         return unfinished
 
     @property
     def item_count(self) -> int:
-        return len(self.items if self._unfinished is None else self._unfinished)
+        return len(self.items) if self._unfinished is None else self._unfinished.plan.total
+
+    def _plan_whole_list(self) -> "Plan":
+        from coterie.features.exec.lists.submission import build_plan
+
+        return build_plan(self._options, len(self.items), self._fleet)
+
+    @property
+    def _fleet(self) -> "Fleet":
+        from coterie.features.exec.lists.submission import Fleet
+
+        return Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._labels)))
 
     def _select(self, values: Iterable[T]) -> Iterable[T]:
         return values if self._unfinished is None else self._unfinished.select(values)
@@ -174,14 +187,15 @@ class Submission:
 
     def _upload_list(self) -> str:
         """Return the workflow."""
-        from coterie.features.exec.lists.submission import Fleet, build_plan, build_workflow, upload_list
+        from coterie.features.exec.lists.submission import build_workflow, upload_list
         from coterie.features.items.plan import Item
 
         uploads = self._uploads
-        fleet = Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._builder.labels)))
         options = self._options
-        plan = build_plan(options, len(self.items), self._unfinished, fleet)
-        text = build_workflow(self._builder, plan, fleet, is_crawl=options.can_add and bool(options.crawl_options))
+        plan = self._plan_whole_list() if self._unfinished is None else self._unfinished.plan
+        text = build_workflow(
+            self._builder, plan, self._fleet, is_crawl=options.can_add and bool(options.crawl_options)
+        )
         packer = self._create_packer()
         in_tree = self._pack_source()
         items: Iterable[Item] = map(Item, self._select(self.items))

@@ -58,14 +58,27 @@ class Plan:
     """How many items of the whole list a record has removed."""
     pending: int = 0
     """How many items at the end of this list an earlier run has added."""
+    added_shift: int = 0
+    """The `shift` of all items that have been added."""
+    tried: int = 0
+    """How many items of this list have failed in earlier runs, and have never finished."""
+    finished_before: int = 0
+    """How many other items earlier runs have finished."""
     record_state: str = ""
     """The named state with the record of a schedule."""
     version: int = VERSION
 
     def count_allowed_failures(self, total: int) -> int | None:
-        if self.failures_percent is None:
+        """A percentage applies to the items that are tried for the first time, and to those of all runs together.
+
+        Otherwise, a few dead links would fail every run that has little else to do, and hide a run in which all fail.
+        """
+        percent = self.failures_percent
+        if percent is None:
             return self.failures_max
-        return int(round(self.failures_percent * total / 100, 6))  # 0.29 * 100 is just below 29
+        allowed_now = self.tried + percent * (total - self.tried) / 100
+        allowed_ever = percent * (total + self.finished_before) / 100
+        return int(round(min(allowed_now, allowed_ever), 6))  # 0.29 * 100 is just below 29
 
 
 class Piece(NamedTuple):

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from coterie.features.exec.executor.requests import Requests, Retry
 from coterie.features.exec.lists.done_file import DoneFile
 from coterie.features.exec.lists.order import ResultOrder
-from coterie.features.items.done_record import HEADER, DoneRecord, compute_key
+from coterie.features.items.done_record import HEADER, DoneRecord, compute_file_key, compute_key
 from coterie.features.items.host_names import find_host
-from coterie.features.items.plan import ITEMS_MEMBER, Item
+from coterie.features.items.plan import ITEMS_MEMBER, Item, Plan
 from coterie.features.items.records import Record, Row
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
@@ -61,6 +61,52 @@ def test_a_repeated_crawl_runs_its_seeds_and_what_is_unfinished(save) -> None:
     assert not record.has_result(build_row("seed"), "next run")
     record.add_result(build_row("seed"), "a run in which the page had no links")
     assert not record.skips(compute_key("seed"))
+
+
+def test_only_the_last_version_of_a_file_is_done() -> None:
+    record = DoneRecord()
+    first, second, other = (compute_file_key(*parts) for parts in (("f", "1"), ("f", "2"), ("g", "1")))
+    rows = (build_row(item, key=key.hex()) for item, key in (("f", first), ("g", other), ("f", second)))
+    record = read(HEADER + b"".join(record.add_result(row, "run") for row in rows))
+    assert [record.skips(key) for key in (first, second, other)] == [False, True, True]
+
+
+def test_dead_links_do_not_fail_a_quiet_night_but_a_block_does() -> None:
+    record = DoneRecord()
+    seeds = [compute_key("seed")]
+    whole = Plan(1, can_add=True, items_max=100, failures_percent=20)
+    record.add_result(build_row("seed", "dead", *map(str, range(8))), "run")
+    record.add_result(build_row("dead", error="500"), "run")
+    assert record.plan_rest(whole, seeds)[0].count_allowed_failures(10) == 2
+    for number in range(8):
+        record.add_result(build_row(str(number), is_added=True), "run")
+    plan, _ = record.plan_rest(whole, seeds)
+    assert plan.total == 2
+    assert plan.count_allowed_failures(plan.total) == 1
+
+
+def test_a_list_that_has_always_failed_stays_failed() -> None:
+    record = DoneRecord()
+    record.add_result(build_row("a", error="403"), "run")
+    plan, _ = record.plan_rest(Plan(1, failures_percent=50), [compute_key("a")])
+    assert plan.count_allowed_failures(1) == 0
+
+
+def test_an_added_item_never_gets_the_number_of_a_finished_one() -> None:
+    record = DoneRecord()
+    record.add_result(build_row("seed", "a", "b", "c"), "run")
+    record.add_result(build_row("c", position=3, is_added=True), "run")
+    plan, pending = record.plan_rest(Plan(1, can_add=True, items_max=9), [compute_key("seed")])
+    assert [(item.text, position + item.shift + 1) for position, item in enumerate(pending, 1)] == [("a", 5), ("b", 6)]
+    assert plan.added_shift == 3
+
+
+def test_a_record_that_an_editor_has_replaced_gets_the_later_lines(tmp_path) -> None:
+    with DoneFile.open(tmp_path / "r") as done:
+        (tmp_path / "saved").write_bytes(HEADER)
+        (tmp_path / "saved").replace(tmp_path / "r")
+        done.note_attended("run")
+    assert read((tmp_path / "r").read_bytes()).attended_run == "run"
 
 
 @given(st.binary(max_size=40) | st.sampled_from([b'{"done": 1}', b'{"added": "-x"}', b'{"output": 1}', b"[1]", b"1"]))

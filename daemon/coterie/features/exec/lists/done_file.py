@@ -5,7 +5,7 @@ import hashlib
 import os
 import sys
 from collections.abc import Generator, Iterable, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import IO, Final
 
@@ -23,33 +23,42 @@ SCRIPT_BYTES_MAX: Final = 1024**2
 class DoneFile:
     """The methods raise UserError or OSError."""
 
-    def __init__(self, path: Path, file: IO[bytes]) -> None:
+    def __init__(self, path: Path, files: ExitStack) -> None:
         self.path = path
-        self._file = file
-        self.record = DoneRecord.read(file, str(path))
+        self._files = files
+        self._file, self.record = self._open_locked()
         self._lines: list[bytes] = []
         """Those that wait for `commit`."""
         self._written: set[Path] = set()
-        file.flush()
 
     @classmethod
     @contextmanager
     def open(cls, path: Path) -> Generator["DoneFile"]:
         if path.exists() and (not path.is_file() or os.path.samestat(path.stat(), os.fstat(sys.stdout.fileno()))):
             raise UserError(f"--done {path} is not a regular file, or is the standard output", "name another file")
-        with path.open("a+b") as file:
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise UserError(
-                    f"another command is using {path}", "wait for it to end, or name another file"
-                ) from None
-            yield cls(path, file)
+        with ExitStack() as files:
+            yield cls(path, files)
+
+    def _open_locked(self) -> tuple[IO[bytes], DoneRecord]:
+        file = self._files.enter_context(self.path.open("a+b"))
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            hint = "wait for it to end, or name another file"
+            raise UserError(f"another command is using {self.path}", hint) from None
+        record = DoneRecord.read(file, str(self.path))
+        file.flush()
+        return file, record
 
     def _append(self, lines: bytes) -> None:
+        if not self.path.exists() or not os.path.samestat(self.path.stat(), os.fstat(self._file.fileno())):
+            self._file, _ = self._open_locked()  # an editor has replaced it
         self._file.write(lines)
         self._file.flush()
         os.fsync(self._file.fileno())
+
+    def note_attended(self, run: str) -> None:
+        self._append(encode_line(attended=run))
 
     def note_command(self, options: Options) -> None:
         digest = hashlib.sha256(ascii((options.arguments, options.setup)).encode())

@@ -23,7 +23,7 @@ from coterie.features.exec.lists.writer import FETCH_S_MAX, ResultWriter
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.outcome import DeliveryOptions, format_output, report_files
 from coterie.features.exec.watching import Display, wait_until_stopped
-from coterie.features.items.plan import ITEMS_MEMBER, VERSION, Item, name_list, name_rest
+from coterie.features.items.plan import ITEMS_MEMBER, PLAN_MEMBER, VERSION, Item, name_list, name_rest
 from coterie.features.items.records import Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie_protocols.errors import UserError
 
@@ -53,7 +53,6 @@ class ListDelivery:
         self._display = Display(client, options.shown)
         self._order: ResultOrder | None = None
         self._total = 0
-        self._skipped = 0
         self._cursor: dict[str, object] = {}
         self._notices: set[str] = set()
         self._failures = FailureReport(run)
@@ -103,7 +102,6 @@ class ListDelivery:
         if page["is_empty"]:
             return page
         if self._order is None and (page["total"] or page["skipped_items"]):
-            self._skipped = page["skipped_items"]
             spool = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))  # noqa: SIM115
             self._order = ResultOrder(page["listed"], spool, is_ordered=not self._options.is_unordered)
         if self._order is not None and page["total"]:
@@ -240,9 +238,10 @@ class ListDelivery:
         path = self._delivery.download(name_rest(STEP) if name_rest(STEP) in artifacts else name_list(STEP))
         with ZipFile(path) as archive, archive.open(ITEMS_MEMBER) as lines:
             yield from enumerate(map(Item.decode, lines))
+            shift = json.loads(archive.read(PLAN_MEMBER))["added_shift"]
         self._added.seek(0)
         for start, texts in map(json.loads, self._added):
-            yield from enumerate((Item(text, shift=self._skipped) for text in texts), start)
+            yield from enumerate((Item(text, shift=shift) for text in texts), start)
 
 
 def _describe_result(row: Row) -> ItemResult:

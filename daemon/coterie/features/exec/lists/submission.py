@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final
+from typing import Final
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from coterie.features.exec.invocation import STEP
@@ -27,9 +27,6 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_ACTION, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
 
-if TYPE_CHECKING:
-    from coterie.features.exec.lists.unfinished import Unfinished
-
 SPARE_PILOTS: Final = 16
 """For machines that join, or that have been offline."""
 PILOTS_MAX: Final = 256
@@ -45,13 +42,8 @@ class Fleet:
     """Whether the list's labels ask for resources, so that each slot needs its own pilot."""
 
 
-def choose_items_max(options: Options, listed: int) -> int:
-    """Return 0 for no limit."""
-    return options.max_items or (listed + ADDED_RUNS_DEFAULT if options.can_add else 0)
-
-
-def build_plan(options: Options, listed: int, unfinished: "Unfinished | None", fleet: Fleet) -> Plan:
-    total = listed if unfinished is None else len(unfinished)
+def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
+    """Return the plan of the whole list, whatever a record has."""
     is_grouped = options.is_grouped and total > 1
     batch_size = min(total, options.batch_size or 0)
     limit = options.max_failures
@@ -69,10 +61,7 @@ def build_plan(options: Options, listed: int, unfinished: "Unfinished | None", f
         reservations=fleet.slots if fleet.reserves else 0,
         host_rate=options.host_rate or 0.0,
         can_add=options.can_add,
-        items_max=choose_items_max(options, listed),
-        has_keys=unfinished is not None,
-        skipped=0 if unfinished is None else unfinished.skipped,
-        pending=0 if unfinished is None else len(unfinished.pending),
+        items_max=options.max_items or (total + ADDED_RUNS_DEFAULT if options.can_add else 0),
         record_state=(options.name or "") if options.done and options.cron else "",
     )
 

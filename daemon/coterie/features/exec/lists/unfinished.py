@@ -15,27 +15,22 @@ from coterie.features.exec.items import Items
 from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.lists.done_file import DoneFile
 from coterie.features.exec.lists.input_files import InputFiles
-from coterie.features.items.done_record import STATE_FILE, DoneRecord, compute_key
-from coterie.features.items.plan import Item
+from coterie.features.items.done_record import STATE_FILE, DoneRecord, compute_file_key, compute_key
+from coterie.features.items.plan import Item, Plan
 from coterie.formats.humanize import format_count
 
 T = TypeVar("T")
 
 
 class Unfinished:
-    """`items_max` is 0 unless items can add others. The constructor reads all files, and raises OSError."""
+    """`plan` is that of the whole list. The constructor reads all files, and raises OSError."""
 
-    def __init__(self, record: DoneRecord, items: Items, files: InputFiles, items_max: int) -> None:
+    def __init__(self, record: DoneRecord, items: Items, files: InputFiles, plan: Plan) -> None:
         self._keys = list(_number_repetitions(_iter_keys(items, files)))
         self._record = record
-        self._can_add = bool(items_max)
         self.positions = array("L", (position for position, key in enumerate(self._keys) if not record.skips(key)))
         """In the whole list."""
-        self.skipped = len(self._keys) - len(self.positions)
-        self.pending = record.list_pending(self._keys, items_max) if items_max else []
-
-    def __len__(self) -> int:
-        return len(self.positions) + len(self.pending)
+        self.plan, self._pending = record.plan_rest(plan, self._keys)
 
     def select(self, values: Iterable[T]) -> Iterator[T]:
         """`values` has one for each item of the whole list."""
@@ -45,14 +40,16 @@ class Unfinished:
         """Give the selected items their keys and numbers, and append those that earlier runs have added."""
         for number, (item, position) in enumerate(zip(items, self.positions, strict=True)):
             yield item._replace(shift=position - number, key=self._keys[position].hex())
-        yield from (item._replace(shift=self.skipped) for item in self.pending)
+        yield from self._pending
 
     def iter_known_keys(self) -> Iterable[bytes]:
-        return self._record.iter_known_keys() if self._can_add else ()
+        return self._record.iter_known_keys() if self.plan.can_add else ()
 
     def report(self, path: Path) -> None:
-        added = f"; continuing with {format_count(len(self.pending), 'added item')}" if self.pending else ""
-        print_message(f"skipped {self.skipped:,} of {format_count(len(self._keys), 'item')}, which {path} has{added}")
+        added = f"; continuing with {format_count(self.plan.pending, 'added item')}" if self.plan.pending else ""
+        print_message(
+            f"skipped {self.plan.skipped:,} of {format_count(len(self._keys), 'item')}, which {path} has{added}"
+        )
 
 
 def _iter_keys(items: Items, files: InputFiles) -> Iterator[bytes]:
@@ -66,7 +63,7 @@ def _iter_keys(items: Items, files: InputFiles) -> Iterator[bytes]:
     elif files.names:
         for item, name in zip(items, files.names, strict=True):
             with open(files.locate(name), "rb") as file:
-                yield compute_key(item, "file", hashlib.file_digest(file, "sha256").hexdigest())
+                yield compute_file_key(item, hashlib.file_digest(file, "sha256").hexdigest())
     else:
         yield from map(compute_key, items)
 

@@ -111,7 +111,7 @@ class ItemList:
         texts = tuple(lines)
         self._file.seek(self._offsets[-1])
         for text in texts:
-            item = Item(text, None, self.plan.skipped, compute_key(text).hex()) if self.plan.has_keys else Item(text)
+            item = Item(text, None, self.plan.added_shift, compute_key(text).hex() if self.plan.has_keys else "")
             self._offsets.append(self._offsets[-1] + self._file.write(item.encode()))
         return texts
 
@@ -146,7 +146,8 @@ def _decode_plan(data: bytes) -> Plan:
     is_valid = (
         0 <= plan.pending <= plan.total <= min(KNOWN_ITEMS_MAX, ITEMS_MAX + plan.pending)
         and 0 <= plan.skipped <= ITEMS_MAX
-        and all(number >= 0 for number in (plan.host_rate, plan.items_max))
+        and all(number >= 0 for number in (plan.host_rate, plan.items_max, plan.added_shift, plan.finished_before))
+        and 0 <= plan.tried <= plan.total
         and 0 <= (plan.failures_percent or 0) <= 100
         and not (plan.is_grouped and (plan.can_add or plan.host_rate or plan.items_max))
         and re.fullmatch(f"({STATE_NAME_PATTERN})?", plan.record_state)

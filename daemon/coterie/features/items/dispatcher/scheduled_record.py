@@ -5,7 +5,6 @@ as after a cancellation, the next run finds the note, and adds the results that 
 """
 
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from typing import IO
@@ -86,24 +85,18 @@ class ScheduledRecord:
     def write_rest(self, items: ItemList, file: IO[bytes]) -> None:
         """Write the archive of the list without its finished items, as a client does. This blocks."""
         record = self._record
-        plan = items.plan
-        skipped = 0
+        plan, pending = record.plan_rest(items.plan, [bytes.fromhex(item.key) for item in items])
 
         def iter_unfinished() -> Iterator[Item]:
-            nonlocal skipped
+            skipped = 0
             for item in items:
                 if record.skips(bytes.fromhex(item.key)):
                     skipped += 1
                 else:
                     yield item._replace(shift=skipped)
 
-        keys = (bytes.fromhex(item.key) for item in items)
-        pending = record.list_pending(keys, plan.items_max) if plan.can_add else []
         with ZipFile(file, "w", ZIP_DEFLATED, compresslevel=1) as archive:
-            # The generator reads `skipped` only after the listed items, when that is complete.
-            added = (item._replace(shift=skipped) for item in pending)
-            write_items(archive, chain(iter_unfinished(), added))
+            write_items(archive, chain(iter_unfinished(), pending))
             write_known_keys(archive, record.iter_known_keys() if plan.can_add else ())
-            total = plan.total - skipped + len(pending)
-            write_plan(archive, replace(plan, total=total, pending=len(pending), skipped=skipped))
+            write_plan(archive, plan)
         file.flush()

@@ -2,6 +2,7 @@
 
 from coterie.features.items.journal.manifest import Manifest
 from coterie.features.items.plan import Plan
+from coterie.formats.humanize import format_count
 
 
 def explain_failure(plan: Plan, manifest: Manifest) -> str:
@@ -9,7 +10,7 @@ def explain_failure(plan: Plan, manifest: Manifest) -> str:
     unfinished = manifest.total - manifest.done - manifest.failed
     if not unfinished and manifest.failed <= (plan.count_allowed_failures(manifest.total) or 0):
         return ""
-    parts = [f"of {manifest.total} items, {manifest.failed} failed and {unfinished} did not finish"]
+    parts = [f"of {format_count(manifest.total, 'item')}, {manifest.failed} failed and {unfinished} did not finish"]
     if manifest.failed_on:
         machine, count = max(manifest.failed_on.items(), key=lambda entry: entry[1])
         if count > max(1, manifest.failed / 2):
