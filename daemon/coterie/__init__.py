@@ -8,6 +8,7 @@ TYPE_CHECKING = False  # type checkers treat this as true; importing typing woul
 if TYPE_CHECKING:
     from coterie.client.client import Client
     from coterie.client.execution import Execution
+    from coterie.client.item_failure import ItemFailed
     from coterie.client.run import Run, RunFailed
     from coterie.client.run_results import ItemResult
     from coterie.client.worker_task import TaskFailed, WorkerTask
@@ -44,6 +45,7 @@ __all__ = [
     "ExitFailed",
     "File",
     "InputSpec",
+    "ItemFailed",
     "ItemResult",
     "Result",
     "RetryConfig",
@@ -73,6 +75,7 @@ __all__ = [
 _NAMES = {
     "coterie.client.client": ("Client",),
     "coterie.client.execution": ("Execution",),
+    "coterie.client.item_failure": ("ItemFailed",),
     "coterie.client.run": ("Run", "RunFailed"),
     "coterie.client.run_results": ("ItemResult",),
     "coterie.client.worker_task": ("TaskFailed", "WorkerTask"),

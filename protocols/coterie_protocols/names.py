@@ -72,6 +72,8 @@ ITEMS_SUFFIX: Final = "--items"
 """Follows the ID of a distributed map in the key of the job that lists and divides its items."""
 BATCH_SUFFIX: Final = "--batch"
 """Follows the ID of a distributed map in the key of its batches or its pilots."""
+DISPATCH_SUFFIX: Final = "--dispatch"
+"""Follows the ID of a map in the key of its dispatcher, if another job gathers its results."""
 IMPLICIT_LABELS: Final = COMMAND_LABELS | {RELEASE_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL}
 IMAGE_LABEL_PREFIX: Final = "coterie-image-"
 """With an image's ID, the label of the tasks that run in that image. Machines offer it once they have the image."""
@@ -81,6 +83,16 @@ RUN_CHARS_SHOWN: Final = 12
 """The length of the run ID prefix in suggested commands, which is enough to identify a run."""
 _CALLED_NAME_CHARS_MAX: Final = 256
 _HASH_CHARS: Final = 12
+
+
+def name_pilots(dispatcher: str) -> str:
+    """Return the job key of a dispatcher's pilots."""
+    return dispatcher.removesuffix(DISPATCH_SUFFIX) + BATCH_SUFFIX
+
+
+def name_python_label(major: int, minor: int) -> str:
+    """Return the label that members offer for their daemon's Python, from release 0.7.0 on."""
+    return f"coterie-python-{major}.{minor}"
 
 
 def qualify_name(prefix: str, name: str) -> str:

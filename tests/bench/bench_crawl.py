@@ -26,10 +26,15 @@ from coterie.features.items.journal.journal import Journal
 from coterie.features.items.journal.manifest import Blob, Manifest
 from coterie.features.items.ledger.leases import Lease, Verdict
 from coterie.features.items.ledger.ledger import Ledger
-from coterie.features.items.plan import Item, Plan, write_items, write_plan
-from coterie.features.items.records import Record, Row
+from coterie.formats.lists.plan import Item, Plan, write_items, write_plan
+from coterie.formats.lists.records import Record, Row
 from coterie_protocols.formats.unixfs import compute_file_cid
+from support.exec_user import User
+from support.linked_sites import read_crawler_of_guide, serve_linked_sites
+from support.real_daemon import ThreeDaemonCluster, until
 
+REAL_PAGES = 300
+DEFAULT_LEASE_S = 12.0
 PAGES: Final = 1_000_000
 PAGES_PER_HOST: Final = 100
 PILOTS: Final = 16
@@ -109,6 +114,37 @@ def run_crawl(pages: int) -> tuple[float, int]:
     return time.process_time() - started_s, crawl.peak_bytes
 
 
+def measure_real_crawl() -> Figure:
+    """Run the script of the guide on three daemons, and kill the dispatcher's. One host has half of the pages."""
+    options = ("--each", "seeds.txt", "--host-rate", "2/s", "--retries", "2", "--max-failures", "1")
+    with tempfile.TemporaryDirectory() as top, serve_linked_sites(hosts=50, pages=REAL_PAGES) as sites:
+        cluster = ThreeDaemonCluster(Path(top), slots=1, isolation="host", lease_s=DEFAULT_LEASE_S)
+        try:
+            user = User(cluster.founder, Path(top, "ann"))
+            user.write("crawl.py", read_crawler_of_guide())
+            user.write("seeds.txt", sites.name_page(0))
+            started_s = time.monotonic()
+            run = user.detach(*options, "python3", "-S", "crawl.py")
+            until(lambda: len(sites.log), lambda count: count > REAL_PAGES // 4, 600)
+            lost = cluster.find_job_daemon(user.daemon.client.run(run), "command")
+            lost.kill()
+            user.daemon = next(daemon for daemon in cluster.daemons if daemon is not lost)
+            assert len(user.read("--follow", run)[0].splitlines()) == REAL_PAGES
+            took_s = time.monotonic() - started_s
+        finally:
+            cluster.kill()
+    failover_s = max(later.time_s - earlier.time_s for earlier, later in itertools.pairwise(sites.log))
+    floor_s = REAL_PAGES / 2 / 2
+    return Figure(
+        what=f"{REAL_PAGES} pages on 50 real hosts, with a failover of {failover_s:.0f} s",
+        value=took_s,
+        unit="s",
+        goal=1.2 * floor_s + failover_s,
+        floor=floor_s,
+        floor_is="the largest host's rate",
+    )
+
+
 def measure(effort: Effort) -> Iterator[Figure]:
     is_quick = effort is Effort.QUICK
     pages = PAGES // 100 if is_quick else PAGES
@@ -124,6 +160,8 @@ def measure(effort: Effort) -> Iterator[Figure]:
         goal=None if is_quick else 15 * small_s,
     )
     yield Figure(what=f"{pages:,} pages: memory", value=(peak - before) / 1e6, unit="MB", goal=100)
+    if effort is not Effort.QUICK:
+        yield measure_real_crawl()
 
 
 if __name__ == "__main__":

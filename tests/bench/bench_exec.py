@@ -27,8 +27,7 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_maps import Cost, measure_cost
-from bench.exec_machines import Machines, run_command, start_machines
+from bench.exec_machines import Cost, Machines, measure_cost, run_command, start_machines
 from bench.figures import Effort, Figure, main
 from bench.installations import ROOT, SOURCE_DIRS, Installation, install_versions
 from coterie.actions.runner.spare_preparer import IDLE_S
@@ -125,6 +124,9 @@ class Bench:
             cost = measure_cost(lambda: next(signals))
         assert process.returncode == 0
         return cost
+
+
+Cases = Mapping[str, Callable[[Bench], Iterator[Figure]]]
 
 
 def list_two_cores() -> str:
@@ -387,30 +389,29 @@ def install(top: Path, with_release: bool) -> dict[str, Installation]:
     return {CURRENT: current, RELEASE: release} if with_release else {CURRENT: current}
 
 
-def measure(options: argparse.Namespace, effort: Effort) -> Iterator[Figure]:
+def measure(cases: Cases, options: argparse.Namespace, effort: Effort) -> Iterator[Figure]:
     is_quick = effort is Effort.QUICK
     rounds = options.rounds or (1 if is_quick else ROUNDS)
     scale = options.scale or (QUICK_SCALE if is_quick else 1.0)
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as top:
         installations = install(Path(top), with_release=not options.skip_release)
-        for case in options.cases or CASES:
+        for case in options.cases or cases:
             with tempfile.TemporaryDirectory(dir=top) as directory:
                 for name in ("tree", "home"):
                     Path(directory, name).mkdir()
-                for figure in CASES[case](Bench(installations, Path(directory, "tree"), rounds, scale)):
+                for figure in cases[case](Bench(installations, Path(directory, "tree"), rounds, scale)):
                     yield figure if scale == 1 else replace(figure, goal=None)  # the goals are for the full sizes
 
 
-def parse_options() -> tuple[argparse.Namespace, list[str]]:
-    """Return this benchmark's options, and the arguments that all benchmarks share."""
-    parser = argparse.ArgumentParser(description=__doc__, epilog="--quick means --rounds 1 --scale 0.01.")
-    parser.add_argument("--cases", nargs="+", choices=CASES, help="default: all")
+def run_cases(cases: Cases, description: str) -> None:
+    parser = argparse.ArgumentParser(description=description, epilog="--quick means --rounds 1 --scale 0.01.")
+    parser.add_argument("--cases", nargs="+", choices=cases, help="default: all")
     parser.add_argument("--rounds", type=int, help=f"report the median of this many (default: {ROUNDS})")
     parser.add_argument("--scale", type=float, help="multiply the sizes by this, and check no goals")
     parser.add_argument("--skip-release", action="store_true", help=f"do not measure {RELEASE}")
-    return parser.parse_known_args()
+    own_options, shared_arguments = parser.parse_known_args()
+    main(partial(measure, cases, own_options), shared_arguments)
 
 
 if __name__ == "__main__":
-    own_options, shared_arguments = parse_options()
-    main(partial(measure, own_options), shared_arguments)
+    run_cases(CASES, __doc__)

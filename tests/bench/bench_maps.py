@@ -1,162 +1,151 @@
-"""Benchmark of a distributed map on two real daemons with one core each, beside Dask with two workers.
+"""Benchmark of distributed maps beside Dask with two workers, and release 0.6.0, on the machines of `bench exec`.
 
-DASK_PYTHON is an interpreter that has the package `distributed`. CPU time is that of the whole machine, which must be
-idle otherwise. The start of the servers is excluded.
+DASK_PYTHON is an interpreter that has the packages `distributed` and `numpy`. CPU time is that of the whole machine,
+which must be idle otherwise. The start of the servers is excluded.
 """
 
-import importlib
 import os
 import subprocess
 import sys
-import tempfile
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
-
-import psutil
+from typing import Final
 
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_state import read_peak_mb
-from bench.figures import Effort, Figure, main
-from coterie import Client
-from coterie.app.init_and_join import init_coterie, join
-from simulation.test_batches import measure_slow_machine
-from support.daemon_with_history import OFFLINE_SETTINGS
-from support.real_daemon import DaemonProcess, kill_on_exit, until
+from bench.bench_exec import CURRENT, Bench, compare, compare_with_true, list_two_cores, run_cases
+from bench.exec_machines import Cost, Machines, measure_cost, run_command
+from bench.figures import Figure
+from support.real_daemon import make_isolated_env
 
-CALL: Final = """
-import time
-def call(item, seconds):
-    end = time.thread_time() + seconds
+CALLS: Final = """
+import os, time
+if "BENCH_CALLER" not in os.environ:
+    time.sleep({import_s})
+
+def make_table():
+    import numpy
+    return numpy.random.default_rng(0).random({table_size}) if {table_size} else None
+
+def call(item, table):
+    end = time.thread_time() + {call_s}
     while time.thread_time() < end:
         sum(range(1000))
-    return item
+    return item if table is None else item + int(table[item])
 """
-FLOWS: Final = """
-from coterie import task, workflow
-@workflow
-def mapped(count, seconds, labels):
-    return task(runs_on=labels)(call).map(range(count), seconds=seconds)
+PREAMBLE: Final = """
+import os, sys
+COUNT = int(sys.argv[1])
+def measure(run):
+    os.environ["BENCH_CALLER"] = ""
+    import calls
+    table = calls.make_table() if sys.argv[2] else None
+    print(flush=True)
+    sys.stdin.readline()
+    assert list(run(calls, table)) == list(range(COUNT))
+    print(flush=True)
+"""
+COTERIE: Final = """
+from coterie import Client, task, workflow
+def run(calls, table):
+    client = Client(sys.argv[3])
+    if hasattr(client, "map"):
+        return client.map(calls.call, range(COUNT), table=table)
+    flow = workflow(id="flow")(lambda: task(calls.call).map(range(COUNT), table=table))
+    return client.submit(flow.build(), placement="job").result()
+measure(run)
 """
 DASK: Final = """
-import sys
 from distributed import Client, LocalCluster
+def run(calls, table):
+    shared = None if table is None else client.scatter(table, broadcast=True)
+    return client.gather(client.map(calls.call, range(COUNT), table=shared, pure=False))
 if __name__ == "__main__":
     addresses = {"host": "127.0.0.1", "dashboard_address": "127.0.0.1:0", "worker_dashboard_address": "127.0.0.1:0"}
     with LocalCluster(n_workers=2, threads_per_worker=1, **addresses) as cluster, Client(cluster) as client:
-        client.gather(client.map(call, range(4), seconds=0, pure=False))
-        print(flush=True)
-        input()
-        client.gather(client.map(call, range(int(sys.argv[1])), seconds=float(sys.argv[2]), pure=False))
-        print(flush=True)
+        client.gather(client.map(abs, range(4)))
+        measure(run)
 """
 
 
-class Cost(NamedTuple):
-    wall_s: float
-    cpu_s: float
+def write_programs(bench: Bench, import_s: float = 0, call_s: float = 0, table_size: int = 0) -> None:
+    (bench.tree / "calls.py").write_text(CALLS.format(import_s=import_s, call_s=call_s, table_size=table_size))
+    (bench.tree / "with_coterie.py").write_text(PREAMBLE + COTERIE)
+    (bench.tree / "with_dask.py").write_text(PREAMBLE + DASK)
 
 
-def measure_cost(work: Callable[[], object]) -> Cost:
-    def read_cpu_s() -> float:
-        times = psutil.cpu_times()
-        return times.user + times.nice + times.system
-
-    before = Cost(time.monotonic(), read_cpu_s())
-    work()
-    return Cost(time.monotonic() - before.wall_s, read_cpu_s() - before.cpu_s)
-
-
-def run_dask(top: Path, count: int, seconds: float) -> Cost:
-    (top / "peer.py").write_text(CALL + DASK)
-    command = [os.environ["DASK_PYTHON"], top / "peer.py", str(count), str(seconds)]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as dask:
-        dask.stdout.readline()
-        dask.stdin.write(b"\n")
-        cost = measure_cost(dask.stdout.readline)
-    assert dask.returncode == 0
+def run_program(bench: Bench, *command: str | Path) -> Cost:
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    env = make_isolated_env(bench.tree.with_name("home"))
+    with subprocess.Popen(command, cwd=bench.tree, env=env, bufsize=0, **pipes) as process:
+        process.stdout.readline()
+        process.stdin.write(b"\n")
+        cost = measure_cost(process.stdout.readline)
+    assert process.returncode == 0
     return cost
 
 
-def measure_daemons(top: Path, daemons: list[DaemonProcess], effort: Effort) -> Iterator[Figure]:
-    (top / "tree").mkdir()
-    (top / "tree" / "bench_flows.py").write_text(CALL + FLOWS)
-    sys.path.insert(0, str(top / "tree"))
-    mapped = importlib.import_module("bench_flows").mapped
-    first = daemons[0]
-
-    def run(count: int, seconds: float, labels=()) -> Cost:
-        def work() -> None:
-            submitted = Client(first.socket).submit(mapped.build(count, seconds, labels), placement="job")
-            assert submitted.result() == list(range(count))
-
-        return measure_cost(work)
-
-    run(4, 0)
-    idle_mb = list(map(read_peak_mb, daemons))
-    small = run(20_000, 0)
-    dask_ms = run_dask(top, 20_000, 0).cpu_s / 20
-    yield Figure(
-        what="20,000 empty calls: CPU per item",
-        value=small.cpu_s / 20,
-        unit="ms",
-        goal=dask_ms,
-        floor=dask_ms,
-        floor_is="Dask",
-    )
-    if effort is Effort.QUICK:
-        return
-    events = first.client.status()["events"]
-    large = run(100_000, 0)
-    yield Figure(
-        what="100,000 empty calls",
-        value=large.wall_s,
-        unit="s",
-        goal=5 * small.wall_s,
-        floor=small.wall_s,
-        floor_is="20,000",
-    )
-    yield Figure(what="100,000 empty calls: events", value=first.client.status()["events"] - events, unit="", goal=999)
-    growth_mb = max(read_peak_mb(daemon) - before for daemon, before in zip(daemons, idle_mb, strict=True))
-    yield Figure(what="100,000 empty calls: added peak memory", value=growth_mb, unit="MB", goal=100)
-    both_s = run(600, 0.5).wall_s
-    dask_s = run_dask(top, 600, 0.5).wall_s
-    yield Figure(what="600 calls of 0.5 s", value=both_s, unit="s", goal=1.15 * dask_s, floor=dask_s, floor_is="Dask")
-    one_s = run(600, 0.5, [first.client.status()["peer"]]).wall_s
-    yield Figure(
-        what="600 calls of 0.5 s: two machines", value=both_s, unit="s", goal=one_s / 1.8, floor=one_s, floor_is="one"
-    )
+def build_command(machines: Machines, count: int, has_table: bool = False) -> list[str | Path]:
+    return [
+        machines.installation.python,
+        "with_coterie.py",
+        str(count),
+        "table" * has_table,
+        machines.daemons[0].socket,
+    ]
 
 
-@contextmanager
-def start_two_machines() -> Iterator[tuple[Path, list[DaemonProcess]]]:
-    settings = {**OFFLINE_SETTINGS, "slots": 1, "isolation": "bwrap"}
-    with tempfile.TemporaryDirectory(prefix="coterie-bench-") as directory:
-        top = Path(directory)
-        cores = sorted(os.sched_getaffinity(0))[:2]
-        first, second = (
-            DaemonProcess(top / f"m{core}", wrapper=("taskset", "-c", str(core)), settings=settings) for core in cores
-        )
-        init_coterie(first.data_dir, "team")
-        with kill_on_exit(first, second):
-            first.start().wait_until_ready()
-            join(second.data_dir, first.run_command("invite").stdout.strip(), "second", (), 1)
-            second.start().wait_until_ready()
-            until(first.client.status, lambda status: status["connected"], 60)
-            yield top, [first, second]
+def compare_with_dask(
+    bench: Bench, what: str, count: int, measure: str, goal: float, has_table=False
+) -> Iterator[Figure]:
+    """`measure` is a field of `Cost`."""
+
+    def run_coterie(machines: Machines) -> float:
+        machines.settle()
+        return getattr(run_program(bench, *build_command(machines, count, has_table)), measure)
+
+    def run_dask(python: str) -> float:
+        command = ("taskset", "-c", list_two_cores(), python, "with_dask.py", str(count), "table" * has_table)
+        return getattr(run_program(bench, *command), measure)
+
+    python = os.environ.get("DASK_PYTHON", "")
+    dask = bench.measure_peer(python, partial(run_dask, python))
+    yield from compare(what, bench.measure_releases(run_coterie), "Dask", dask, goal)
 
 
-def measure(effort: Effort) -> Iterator[Figure]:
-    with start_two_machines() as (top, daemons):
-        yield from measure_daemons(top, daemons, effort)
-    if effort is not Effort.QUICK:
-        worst = max(map(measure_slow_machine, range(5)))
-        yield Figure(what="8 simulated machines, one slow: worst of 5", value=worst, unit="x ideal", goal=1.25)
+def measure_short(bench: Bench) -> Iterator[Figure]:
+    def run_script(machines: Machines) -> float:
+        machines.settle()
+        return run_command(bench.tree, *build_command(machines, bench.count(100))).wall_s
 
+    write_programs(bench)
+    yield from compare_with_true(bench, f"{bench.count(100)} short calls", run_script, 3)
+
+
+def measure_empty(bench: Bench) -> Iterator[Figure]:
+    count = bench.count(20_000)
+    write_programs(bench)
+    yield from compare_with_dask(bench, f"{count:,} empty calls: CPU time", count, "cpu_s", 0.65)
+
+
+def measure_import(bench: Bench) -> Iterator[Figure]:
+    count = bench.count(600)
+    write_programs(bench, import_s=10 * bench.scale, call_s=0.5)
+    yield from compare_with_dask(bench, f"{count} calls of 0.5 s after a slow import", count, "wall_s", 1.1)
+
+
+def measure_shared(bench: Bench) -> Iterator[Figure]:
+    """Release 0.6.0 is left out, because it sends the array again for each call."""
+    bench = replace(bench, installations={CURRENT: bench.installations[CURRENT]})
+    count = bench.count(2000)
+    write_programs(bench, table_size=bench.count(50_000_000 // 8))
+    yield from compare_with_dask(bench, f"{count:,} calls that share an array", count, "wall_s", 1, has_table=True)
+
+
+CASES: Final = {"short": measure_short, "empty": measure_empty, "import": measure_import, "shared": measure_shared}
 
 if __name__ == "__main__":
-    main(measure)
+    run_cases(CASES, __doc__)

@@ -6,15 +6,14 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import psutil
 
-from bench.bench_maps import Cost, measure_cost
 from bench.installations import Installation
 from support.daemon_with_history import OFFLINE_SETTINGS
 from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, make_isolated_env, until
@@ -22,6 +21,21 @@ from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, make_i
 SAMPLE_INTERVAL_S: Final = 0.5
 IDLE_CORES_MAX: Final = 0.1
 SETTLING_S_MAX: Final = 120.0
+
+
+class Cost(NamedTuple):
+    wall_s: float
+    cpu_s: float
+
+
+def measure_cost(work: Callable[[], object]) -> Cost:
+    def read_cpu_s() -> float:
+        times = psutil.cpu_times()
+        return times.user + times.nice + times.system
+
+    before = Cost(time.monotonic(), read_cpu_s())
+    work()
+    return Cost(time.monotonic() - before.wall_s, read_cpu_s() - before.cpu_s)
 
 
 def run_command(directory: Path, *command: str | Path) -> Cost:

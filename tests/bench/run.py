@@ -66,9 +66,9 @@ BENCHES: Final = {
     "store": "the store in isolation",
     "disk": "disk usage of runs",
     "state": "saving a job's state, beside restic",
-    "maps": "a distributed map, beside Dask",
+    "maps": "distributed maps, beside Dask and 0.6.0",
     "exec": "commands for each item, beside xargs, GNU parallel, HyperQueue, rsync and 0.6.0",
-    "crawl": "a dispatcher's time and memory for a million pages",
+    "crawl": "a million simulated pages, and a real crawl with a failover",
     "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",
@@ -94,9 +94,9 @@ TIMEOUT_FACTORS: Final = {
     "budget": 4,
     "repair": 6,
     "state": 3,
-    "maps": 8,
+    "maps": 30,
     "exec": 80,
-    "crawl": 3,
+    "crawl": 4,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
 _CAN_RUN: Final = {

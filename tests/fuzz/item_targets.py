@@ -4,14 +4,15 @@ import stat
 from collections.abc import Callable
 from contextlib import suppress
 from io import BytesIO
+from pathlib import Path
+from tempfile import gettempdir
 from types import SimpleNamespace
 from zipfile import ZIP_DEFLATED, ZipFile
 
 import trio
 
 from coterie.features.items import messages
-from coterie.features.items.dispatcher.item_list import ItemList
-from coterie.features.items.executor_frames import FromExecutor
+from coterie.features.items.dispatcher.item_list import ItemList, open_item_list_files
 from coterie.features.items.journal.journal import Cursor, Journal
 from coterie.features.items.journal.manifest import (
     Blob,
@@ -26,8 +27,10 @@ from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled
 from coterie.features.items.pilot.reports import Reports
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor, _Connection
-from coterie.features.items.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, write_items, write_plan
-from coterie.features.items.records import (
+from coterie.formats.file_archive import FileEntry
+from coterie.formats.lists.executor_frames import FromExecutor
+from coterie.formats.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, write_items, write_plan
+from coterie.formats.lists.records import (
     Part,
     Record,
     Row,
@@ -36,7 +39,6 @@ from coterie.features.items.records import (
     iter_records_untrusted,
     parse_json_untrusted,
 )
-from coterie.formats.file_archive import FileEntry
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
 
@@ -100,7 +102,8 @@ def manifest_artifact(data: bytes) -> None:
 
 def item_list(data: bytes) -> None:
     """Check that a ledger can lease from an accepted list."""
-    items = ItemList(BytesIO(data), BytesIO())
+    with open_item_list_files(Path(gettempdir())) as (_, known):
+        items = ItemList(BytesIO(data), BytesIO(), known)
     ledger = Ledger(items.plan, bytes(items.plan.total))
     ledger.join("claim", "machine", (), 0)
     ledger.request("claim", 0, 1)

@@ -102,7 +102,7 @@ def test_paths_in_the_manual_exist():
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     named = [(page.name, name) for page in pages for name in a_path.findall(page.read_text())]
     assert named
-    not_there_yet = {"cli/NAME.py", "dist/", "scrape.py"}
+    not_there_yet = {"cli/NAME.py", "dist/", "scrape.py", "crawl.py", "sizes.py"}
     assert [(page, name) for page, name in named if name.rstrip("/") not in known and name not in not_there_yet] == []
 
 

@@ -31,9 +31,7 @@ from coterie.features.items.messages import ITEMS_SERVICE
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled
 from coterie.features.items.pilot.pilot import KILLED_EXIT_CODE, Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.slots import LentSlots
-from coterie.features.items.plan import Item, Plan, name_list, write_items, write_plan
 from coterie.features.items.reader import ResultReader
-from coterie.features.items.records import Part, Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie.features.items.service import ItemsService
 from coterie.features.state.attempt import AttemptKeeper
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
@@ -41,6 +39,8 @@ from coterie.features.state.retention import StateRetention
 from coterie.features.state.saved_parts import KeptParts
 from coterie.features.state.saves import Slot, hash_json
 from coterie.features.state.store import StateStore
+from coterie.formats.lists.plan import Item, Plan, name_list, write_items, write_plan
+from coterie.formats.lists.records import Part, Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie.node.store.blobs import BlobStore
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.ops import TaskSpec
@@ -353,6 +353,8 @@ class ItemSwarm:
         )
         tasks = (TaskSpec(DISPATCHER, DISPATCHER, (), (DISPATCHER_LABEL,)), *pilots)
         op = replace(independent_submit(self.swarm.blob(CLIENT), 1), tasks=tasks, artifacts=(items,))
+        if self.plan.is_at_most_once:
+            op = replace(op, guarantee="at-most-once")
         self._run_id = await self._client.submit(op)
 
     async def _read(self, records):

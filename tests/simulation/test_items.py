@@ -13,7 +13,7 @@ from coterie.features.items.journal import committer
 from coterie.features.items.ledger.leases import Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.pilot.pilot import KILLED_EXIT_CODE
-from coterie.features.items.plan import Plan
+from coterie.formats.lists.plan import Plan
 from simulation.faults import Crash, Partition, Pause, Restart
 from simulation.items import CLIENT, Behavior, ItemSwarm, name_workers
 from simulation.job_state import wait_until
@@ -95,6 +95,28 @@ async def strike_in_turn(world, rng, build_fault):
         await trio.sleep(rng.uniform(3, 8))
         machine = world.list_dispatchers()[-1].machine if aims_at_dispatcher else rng.choice(world.workers)
         await world.strike(build_fault(machine))
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("is_at_most_once", [True, False])
+def test_no_item_starts_twice_at_most_once_but_some_do_otherwise(tmp_path, seed, is_at_most_once):
+    """The loss of the dispatcher would end such a run, so only the pilots' machines are struck."""
+    rng = Random(f"{seed}/faults")
+    world = ItemSwarm(tmp_path, Plan(total=300, is_at_most_once=is_at_most_once), seed=seed)
+    world.behave = lambda position, number, machine: Behavior(Random(f"{seed}/{position}").choice((0.05, 2, 6)))
+
+    async def strike_pilots():
+        for fault in (Crash, Pause, Restart):
+            await trio.sleep(rng.uniform(3, 8))
+            machine = rng.choice(sorted(set(world.workers) - {world.list_dispatchers()[-1].machine}))
+            await world.strike(fault(machine, 0, 20))
+
+    world.run(strike_pilots)
+
+    positions = [started.position for started in world.tries]
+    assert (len(positions) == len(set(positions))) == is_at_most_once
+    assert len(world.results) > 250
+    assert world.status == ("failure" if is_at_most_once else "success")
 
 
 @pytest.mark.parametrize("seed", SEEDS)

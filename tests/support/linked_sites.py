@@ -1,5 +1,6 @@
 """Sites on loopback addresses whose pages link to each other, with cycles, dead links and responses of 429."""
 
+import re
 import selectors
 import threading
 import time
@@ -7,6 +8,8 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
+
+from support.manual import DOCS
 
 RETRY_AFTER_S = 2
 
@@ -82,3 +85,9 @@ def serve_linked_sites(hosts: int, pages: int) -> Generator[LinkedSites]:
         finally:
             has_ended.set()
             thread.join()
+
+
+def read_crawler_of_guide() -> str:
+    """Return it without its restriction to the listed sites."""
+    script = re.search(r"```python\n(.*?)```", (DOCS / "guides/scraping.md").read_text(), re.DOTALL)[1]
+    return script.replace(" if urlsplit(link).netloc in sites", "")

@@ -9,11 +9,10 @@ from random import Random
 
 import pytest
 
-from coterie.features.items.host_names import find_host
+from coterie.formats.lists.host_names import find_host
 from support.exec_changes import shell
 from support.exec_user import WAIT_S_MAX, User, find_run, finish
-from support.linked_sites import RETRY_AFTER_S, serve_linked_sites
-from support.manual import DOCS
+from support.linked_sites import RETRY_AFTER_S, read_crawler_of_guide, serve_linked_sites
 from support.real_daemon import ThreeDaemonCluster, until
 
 pytestmark = [pytest.mark.daemons, pytest.mark.slow, pytest.mark.needs_sandbox]
@@ -183,8 +182,7 @@ def test_a_crawl_is_polite_while_its_dispatcher_is_killed_and_its_schedule_fetch
     try:
         with serve_linked_sites(hosts=50, pages=160) as sites:
             user = User(cluster.founder, tmp_path / "ann")
-            guide = re.search(r"```python\n(.*?)```", (DOCS / "guides/scraping.md").read_text(), re.DOTALL)[1]
-            user.write("crawl.py", guide.replace(" if urlsplit(link).netloc in sites", ""))
+            user.write("crawl.py", read_crawler_of_guide())
             user.write("seeds.txt", sites.name_page(0))
             run = user.detach(*options, *command)
             until(lambda: len(sites.log), lambda count: count > 30, WAIT_S_MAX)

@@ -96,18 +96,55 @@ import os, time
 from pathlib import Path
 from coterie import File, task, workflow
 
-@task(batch_size=3)
-def work(number, mark):
-    if number:
-        os.system("coterie state save")
-        Path(mark).touch()
+@task(batch_size=1)
+def work(number, marks):
+    if number == 1:
+        with open(marks, "a") as file:
+            file.write("started")
         time.sleep(600)
     Path("out").write_text("kept")
     return File("out")
 
 @workflow
-def stall(machine, mark):
-    return work.options(runs_on=[machine]).map(range(3), mark=mark)
+def stall(machine, marks):
+    return work.options(runs_on=[machine]).map(range(3), marks=marks)
+"""
+CHANGING = """
+from coterie import task, workflow
+
+@task
+def read(path):
+    return int(open(path).read())
+
+@task
+def work(item, factor):
+    return factor if item == "same" else factor // factor
+
+@workflow
+def flow(path):
+    return work.map(["same", "one"], factor=read(path))
+"""
+OTHER_STEPS = """
+coterie: 1
+id: other
+steps:
+  echo:
+    type: map
+    items: [a, b, c]
+    step:
+      type: shell
+      run: echo "::add-mask::hunter$((1 + 1))" >&2; echo "hunter$((1 + 1))" >&2; printf '"%s"' "$TEXT"
+      env: {TEXT: "${{ item }} ${{ index }}"}
+      result: json
+  nested:
+    type: map
+    items: [[1, 2], []]
+    step: {type: map, items: "${{ item }}", step: {type: process, expression: item}}
+  skipped:
+    type: map
+    if: "false"
+    items: [1]
+    step: {type: shell, run: "false"}
 """
 
 
@@ -195,7 +232,7 @@ def test_requirements_are_installed_once_for_the_chosen_machine(cluster, load, t
     greetings, machines, loads = map(set, zip(*run.result(), strict=True))
     assert greetings == {"hello\n"}
     assert machines == {"three"}
-    assert len(loads) == 2
+    assert len(loads) == 1
     assert sum(line.endswith("Successfully installed greeting-1") for line in run.logs("greet")) == 1
 
 
@@ -216,21 +253,41 @@ def test_the_rate_and_the_timeout_begin_after_a_slow_import(cluster, load) -> No
     assert failed is None
 
 
-def test_a_lost_batch_that_may_not_start_again_delivers_what_it_has_saved(cluster, load, tmp_path) -> None:
+def test_an_item_of_a_lost_machine_does_not_start_again_at_most_once(cluster, load, tmp_path) -> None:
     victim = cluster.daemons[2]
-    built = load(STALLING).stall.build(victim.client.status()["peer"], str(tmp_path / "mark"))
+    built = load(STALLING).stall.build(victim.client.status()["peer"], str(tmp_path / "marks"))
     run = Client(cluster.founder.socket).submit(built, placement="job", care="at-most-once")
-    until((tmp_path / "mark").exists, bool, WAIT_S_MAX)
+    until(lambda: (tmp_path / "marks").exists() and run.refresh().document["maps"][0]["done"], bool, WAIT_S_MAX)
     victim.stop(signal.SIGKILL)
     victim.start().wait_until_ready()
-    with pytest.raises(RunFailed, match="2 of 3 items"):
+    with pytest.raises(RunFailed, match=r"of 3 items did not complete: work\[1\]"):
         run.wait(WAIT_S_MAX)
-    first, *others = run.items("work")
+    first, lost, _ = run.items("work")
     assert first.result.read_text() == "kept"
-    assert [item.state for item in others] == ["unfinished"] * 2
-    assert run.document["maps"][0]["done"] == 1
+    assert lost.state == "unfinished"
+    assert (tmp_path / "marks").read_text() == "started"
 
 
+def test_other_types_of_step_and_maps_of_maps_are_distributed(cluster, tmp_path) -> None:
+    (tmp_path / "tree").mkdir()
+    (tmp_path / "tree" / "flow.yml").write_text(OTHER_STEPS)
+    run = Client(cluster.founder.socket).submit(tmp_path / "tree" / "flow.yml", placement="job").wait(WAIT_S_MAX)
+    assert run.results["echo"] == ["a 0", "b 1", "c 2"]
+    assert run.results["nested"] == [[1, 2], []]
+    assert set(run.results) == {"echo", "nested"}
+    assert "hunter2" not in "".join(run.logs("echo"))
+
+
+def test_a_rerun_that_lists_the_items_again_keeps_no_result(cluster, load, tmp_path) -> None:
+    (tmp_path / "factor").write_text("0")
+    run = Client(cluster.founder.socket).submit(load(CHANGING).flow.build(str(tmp_path / "factor")), placement="job")
+    with pytest.raises(RunFailed, match="1 of 2 items"):
+        run.wait(WAIT_S_MAX)
+    (tmp_path / "factor").write_text("3")
+    assert run.rerun(failed=True, job="read").wait(WAIT_S_MAX).result() == [3, 1]
+
+
+@pytest.mark.filterwarnings("ignore:.*save may be on")
 def test_the_scrape_of_the_guide_survives_two_machines_and_repeats_only_its_failures(
     site, load, tmp_path, request
 ) -> None:

@@ -1,6 +1,7 @@
 """The printed remedies and the guide's procedures work in a coterie with servers and a shared token."""
 
 from contextlib import ExitStack
+from itertools import chain
 
 import httpx
 import pytest
@@ -35,6 +36,10 @@ def test_a_revoked_token_and_a_lost_founder(tmp_path) -> None:
             [revoked] = (item for item in http.get(url).json() if token.endswith(item["token_last_eight"]))
             http.delete(f"{url}/{revoked['id']}").raise_for_status()
         until(lambda: list_problems(office), lambda problems: min(map(len, problems)) >= 2, WAIT_S_MAX)
+        # A machine that was still fetching reports Git's error until its next poll.
+        until(
+            lambda: [*chain(*list_problems(office))], lambda texts: all(": 401" in text for text in texts), WAIT_S_MAX
+        )
         listing = run(office, "repository", "list")
         assert listing.text.count(": 401") == 1, listing.text
         checks = office.run_command("doctor").stdout

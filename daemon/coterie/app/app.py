@@ -4,6 +4,7 @@ import random
 import secrets
 import shutil
 import socket
+import sys
 from contextlib import closing, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -50,7 +51,7 @@ from coterie.system.disk import record_version
 from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.names import CONTAINERS_LABEL, GIT_LABEL, INTERNET_ONLY_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, GIT_LABEL, INTERNET_ONLY_LABEL, name_python_label
 
 log = structlog.get_logger(__name__)
 ENGINE_WAIT_S_MAX = 30.0
@@ -138,6 +139,7 @@ async def _run(
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
             if can_add_firewall(isolation, strict):
                 labels = (*labels, INTERNET_ONLY_LABEL)
+            labels = (*labels, name_python_label(*sys.version_info[:2]))
             if shutil.which("git"):
                 labels = (*labels, GIT_LABEL)
             machine = MachineProfile(membership, isolation, labels, strict)

@@ -4,7 +4,7 @@ run = Client().submit(etl.build("https://example.org"), key="nightly-2026-11-21"
 print(run.wait(timeout=600).outputs)
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Unpack, assert_never, overload
 
@@ -21,7 +21,7 @@ from coterie.formats.documents import DeploymentsDocument, TimingsDocument
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.engine.definition import Workflow
+    from coterie.engine.definition import Requirements, Workflow
     from coterie.engine.model import WorkflowSpec
 
 Placement = Literal["local", "run", "job"]
@@ -104,12 +104,52 @@ class Client:
                     raise UserError(
                         "`key` is only supported with local placement", "omit key, or use placement='local'"
                     )
-                prepared = prepare(what, None if isinstance(source, bool) else Path(source))
+                from coterie.client.sending import Sender
+
+                sender = Sender(self.calls)
+                prepared = prepare(what, None if isinstance(source, bool) else Path(source), sender)
                 return submit_distributed(
-                    self.calls, prepared, inputs or {}, placement, priority, source is not False, care=care
+                    self.calls,
+                    prepared,
+                    inputs or {},
+                    placement,
+                    priority,
+                    source is not False,
+                    care=care,
+                    sender=sender,
                 )
             case _:
                 assert_never(placement)
+
+    def map(
+        self,
+        function: Callable[..., Any],
+        items: Iterable[Any],
+        /,
+        *more: Iterable[Any],
+        requirements: "Requirements" = (),
+        return_exceptions: bool = False,
+        source: bool | str | Path = True,
+        **keywords: Any,
+    ) -> Iterator[Any]:
+        """Call a function or a task for each item on all machines, and yield the results in order as they finish.
+
+        `for title in Client().map(fetch, urls, max_retries=2, requirements=["lxml"]): print(title)`
+
+        With `more` lists, each call gets one item from each. `keywords` are `max_parallel`, the options of `@task`, and
+        arguments for every call. `requirements` are those of `@workflow`, and `source` is as for `submit`.
+
+        The map starts now. A failed item raises `ItemFailed` in its turn, or yields that with `return_exceptions`.
+        That exception, Ctrl-C, and closing or dropping the iterator after its first result cancel the remaining items.
+        Raise UserError if the map cannot be submitted, or if no machine can load the function.
+        """
+        from coterie.client.map_following import MapFollower
+        from coterie.client.map_submission import submit_map
+
+        submitted = submit_map(self.calls, function, (items, *more), keywords, requirements, source)
+        if submitted is None:
+            return iter(())
+        return MapFollower(self.calls, submitted, returns_exceptions=return_exceptions).start()
 
     def register(
         self,

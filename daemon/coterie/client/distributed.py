@@ -1,11 +1,19 @@
 """Submits an engine workflow as a distributed run on the coterie."""
 
 from collections.abc import Callable, Mapping
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from coterie.client.calls.client import Client, Document
 from coterie.client.request import PreparedWorkflow, upload_tree
 from coterie.client.run import Run
+from coterie.formats.documents import RunDocument
+
+if TYPE_CHECKING:
+    from coterie.client.sending import Sender
+    from coterie.engine.distributed.document import DistributedPlan
+
+INLINE_WORKFLOW_BYTES_MAX: Final = 256 * 1024
+"""Every member fetches a run's payload, but only those that run its jobs fetch an artifact."""
 
 
 def submit_distributed(
@@ -17,29 +25,65 @@ def submit_distributed(
     with_source: bool,
     on_warning: Callable[[str], None] | None = None,
     care: str = "normal",
+    sender: "Sender | None" = None,
 ) -> Run:
     """Translate the workflow, upload the source tree if a step needs it, and submit the run.
 
-    `on_warning` is called for each file excluded from the tree. Raise InvalidWorkflow, or a UserError that lists the
-    features that a distributed run does not support.
+    `on_warning` is called for each file excluded from the tree. `sender` has prepared the workflow, if anything has.
+    Raise InvalidWorkflow, or a UserError that lists the features that a distributed run does not support.
     """
     from coterie.client.distribution import OLDER_NOTE, choose_distribution
-    from coterie.engine.distributed.document import EVENT, plan_distribution
+    from coterie.client.sending import Sender
+    from coterie.engine.distributed.document import plan_distribution
     from coterie.engine.planning.spec_document import spec_from_json
 
+    sender = sender or Sender(calls)
+    distribution = choose_distribution(calls, prepared, placement, sender=sender, care=care)
+    if distribution is not None and distribution.options.queue is not None:
+        prepared.add_checksums()
     spec = spec_from_json(prepared.document)  # functions are referenced by import path
-    tree = prepared.root if with_source else None
-    distribution = choose_distribution(calls, prepared, placement)
-    plan = plan_distribution(spec, inputs, placement=placement, source=tree is not None, distribution=distribution)
+    with_source = with_source and prepared.root is not None
+    plan = plan_distribution(spec, inputs, placement=placement, source=with_source, distribution=distribution)
+    priority = spec.priority if priority is None else priority
+    run = submit_plan(
+        calls, prepared, plan, sender, with_source=with_source, priority=priority, on_warning=on_warning, care=care
+    )
+    notes = plan.notes if distribution else (*plan.notes, OLDER_NOTE)
+    return Run(calls, run, spec, placement, notes, prepared.returned)
+
+
+def submit_plan(
+    calls: Client,
+    prepared: PreparedWorkflow,
+    plan: "DistributedPlan",
+    sender: "Sender",
+    *,
+    with_source: bool,
+    priority: float,
+    on_warning: Callable[[str], None] | None = None,
+    care: str = "normal",
+) -> RunDocument:
+    from coterie.engine.distributed.document import EVENT
+    from coterie.engine.distributed.payload import KEY, SCHEMA_WITH_QUEUE
+    from coterie.engine.functions.messages import encode_json_bytes
+
+    payload = dict(plan.payload[KEY])
+    if payload["schema"] == SCHEMA_WITH_QUEUE:
+        document = encode_json_bytes(payload["workflow"])
+        if len(document) > INLINE_WORKFLOW_BYTES_MAX:
+            payload["workflow"] = sender.store.put_json(document)
+    sender.store.close()
     request: Document = {
-        "file": f"{spec.id}.yml",
+        "file": f"{prepared.spec.id}.yml",
         "text": plan.text,
         "event": EVENT,
         "care": care,
-        "payload": dict(plan.payload),
-        "priority": spec.priority if priority is None else priority,
+        "payload": {KEY: payload},
+        "priority": priority,
     }
-    if tree is not None:
+    if sender.artifacts:
+        request["artifacts"] = sender.artifacts
+    if with_source:
+        tree = prepared.tree
         request["source"] = upload_tree(calls, tree) if on_warning is None else upload_tree(calls, tree, on_warning)
-    notes = plan.notes if distribution else (*plan.notes, OLDER_NOTE)
-    return Run(calls, calls.submit(request), spec, placement, notes, prepared.returned)
+    return calls.submit(request)

@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from coterie.formats.documents import MemberDocument
 
 OLDER_RELEASES: Final = frozenset({"", "0.1", "0.2", "0.3", "0.4", "0.5"})
+RELEASES_WITHOUT_QUEUE: Final = OLDER_RELEASES | {"0.6"}
 
 
 def count_member_slots(member: "MemberDocument", labels: Sequence[str]) -> int:

@@ -5,8 +5,8 @@ import os
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from types import ModuleType
@@ -17,6 +17,7 @@ from coterie.formats.nested_steps import iter_all_steps
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
+    from coterie.client.sending import Sender
     from coterie.engine.definition import Requirements
     from coterie.engine.model import Json, WorkflowSpec
 
@@ -24,8 +25,6 @@ Functions = Mapping[str, Callable[..., Any]]
 
 SOURCELESS_STEP_TYPES: Final = frozenset({"input", "http", "ai", "conditional", "output", "wait"})
 """Step types that never read the source tree. Third-party types might."""
-
-PACKAGE_DIR_NAMES: Final = frozenset({"site-packages", "dist-packages"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,17 +36,30 @@ class PreparedWorkflow:
     tree: Path
     requirements: "Requirements" = ()
     returned: Any = None
+    functions: Functions = field(default_factory=dict[str, Callable[..., Any]])
+    """By their names in the document."""
+    has_tree: bool = True
+    """False if the functions travel by value from a directory that must not."""
 
     @property
     def root(self) -> Path | None:
         """The source tree to upload, or None if no step needs it."""
-        return self.tree if needs_source(self.document) else None
+        return self.tree if self.has_tree and needs_source(self.document) else None
+
+    def add_checksums(self) -> None:
+        """Let the workers compare the globals that the functions read. Releases before 0.7 reject such a document."""
+        from coterie.engine.functions.global_values import measure_globals
+
+        checksums = {name: measure_globals(function, self.tree) for name, function in self.functions.items()}
+        for step in iter_all_steps(self.document["steps"]):
+            if step["type"] == "process" and checksums.get(step["config"].get("function")):
+                step["config"]["checksums"] = checksums[step["config"]["function"]]
 
 
-def prepare(workflow: object, root: Path | None = None) -> PreparedWorkflow:
+def prepare(workflow: object, root: Path | None = None, sender: "Sender | None" = None) -> PreparedWorkflow:
     """Prepare a workflow object or file for submission. `root` is the source tree, detected if it is None.
 
-    Raise InvalidWorkflow, or UserError if another process could not import one of its functions.
+    With a `sender`, functions that another process cannot import travel by value. Raise InvalidWorkflow or UserError.
     """
     from coterie.engine.definition import Workflow
     from coterie.engine.functions.location import check_not_importing
@@ -55,10 +67,11 @@ def prepare(workflow: object, root: Path | None = None) -> PreparedWorkflow:
 
     check_not_importing()
     if isinstance(workflow, Workflow):
-        prepared = _prepare_spec(workflow.spec(), workflow.functions, root)
+        spec = workflow.spec(leaf=sender.encode_object) if sender else workflow.spec()
+        prepared = _prepare_spec(spec, workflow.functions, root, sender)
         return replace(prepared, requirements=workflow.requirements, returned=workflow.returned)
     if isinstance(workflow, WorkflowSpec):
-        return _prepare_spec(workflow, {}, root)
+        return _prepare_spec(workflow, {}, root, None)
     if isinstance(workflow, str | Path):
         return prepare_file(Path(workflow), root)
     if hasattr(workflow, "build"):
@@ -102,12 +115,30 @@ def _uses_source(step: "Mapping[str, Json]") -> bool:
             return type_ not in SOURCELESS_STEP_TYPES
 
 
-def _prepare_spec(spec: "WorkflowSpec", functions: Functions, root: Path | None) -> PreparedWorkflow:
-    from coterie.engine.functions.location import get_import_path, unwrap_task
+def _prepare_spec(
+    spec: "WorkflowSpec", functions: Functions, root: Path | None, sender: "Sender | None"
+) -> PreparedWorkflow:
+    from coterie.actions.source.home_directories import contains_home
+    from coterie.engine.functions.location import get_import_path, is_interactive, unwrap_task
 
     root_dir = root or find_import_root([unwrap_task(function) for function in functions.values()])
-    names = {name: get_import_path(function, root_dir) for name, function in functions.items()}
-    return _serialize_spec(spec, names, root_dir)
+    names: dict[str, str] = {}
+    code: dict[str, Json] = {}
+    for name, function in functions.items():
+        try:
+            names[name] = get_import_path(function, root_dir)
+        except UserError:
+            if sender is None:
+                raise
+            names[name] = name
+            code[name] = sender.encode_function(function)
+    prepared = _serialize_spec(spec, names, root_dir)
+    for step in iter_all_steps(prepared.document["steps"]):
+        if step["type"] == "process" and step["config"].get("function") in code:
+            step["config"]["code"] = code[step["config"]["function"]]
+    is_homeless = root is None and len(code) == len(functions) > 0 and is_interactive() and contains_home(root_dir)
+    resolved = {names[name]: function for name, function in functions.items()}
+    return replace(prepared, functions=resolved, has_tree=not is_homeless)
 
 
 def _serialize_spec(spec: "WorkflowSpec", names: Mapping[str, str], root: Path) -> PreparedWorkflow:
@@ -155,13 +186,14 @@ def _contains_module(directory: Path, module: str) -> bool:
     return (directory / f"{module}.py").is_file() or (directory / module).is_dir()
 
 
-def find_import_root(functions: Iterable[Callable[..., Any]]) -> Path:
+def find_import_root(functions: Collection[Callable[..., Any]]) -> Path:
     """Return the root of the tree from which all the functions can be imported.
 
     This is the Git working tree if their modules are in its root or its src/ directory, and otherwise the directory
     that Python imports them from. Without functions, it is the tree that contains the script or the working directory.
     """
     from coterie.actions.source.git.git_command import find_source_root
+    from coterie.engine.functions.location import is_interactive
 
     directories = {directory for function in functions if (directory := _find_import_dir(function)) is not None}
     if len(directories) > 1:
@@ -170,6 +202,8 @@ def find_import_root(functions: Iterable[Callable[..., Any]]) -> Path:
             f"the functions are imported from {listing}, but only one source tree can be uploaded",
             "specify a tree that contains all of them: submit(..., source=PATH)",
         )
+    if not directories and functions and is_interactive():
+        directories.add(Path.cwd())  # its imports find the modules there
     if directories:
         directory = directories.pop()
         root_dir = find_source_root(directory / "module.py")
@@ -180,9 +214,11 @@ def find_import_root(functions: Iterable[Callable[..., Any]]) -> Path:
 
 def _find_import_dir(function: Callable[..., Any]) -> Path | None:
     """Return the directory from which the function's module was imported, or None for an installed module."""
-    module = sys.modules.get(function.__module__)
+    from coterie.engine.functions.location import PACKAGE_DIR_NAMES, is_interactive
+
+    module = sys.modules.get(getattr(function, "__module__", ""))
     file = getattr(module, "__file__", None)
-    if module is None or file is None:
+    if module is None or file is None or (module.__name__ == "__main__" and is_interactive()):
         return None  # built in or defined interactively; reported when the import path is resolved
     path = Path(file).resolve()
     if PACKAGE_DIR_NAMES & set(path.parts) or path.is_relative_to(Path(os.__file__).resolve().parent):

@@ -1,6 +1,7 @@
 """A handle to a workflow run on the coterie, as returned by `Client().submit(..., placement="job")`."""
 
 import json
+import warnings
 from collections.abc import Iterator, Mapping
 from functools import cache, cached_property
 from itertools import chain
@@ -9,7 +10,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import iter_lines
 from coterie.formats.documents import HistoryDocument, JobDocument, JobTestsDocument, RunDocument
+from coterie.formats.lines import strip_control_characters
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import DISPATCH_SUFFIX
 from coterie_protocols.results import is_failed_job
 
 if TYPE_CHECKING:
@@ -46,6 +49,7 @@ class Run:
     ) -> None:
         self._returned = returned
         self._calls = calls
+        self._warned: set[str] = set()
         self._spec = spec
         self._placement: Literal["run", "job"] = placement
         self.document = document
@@ -92,7 +96,7 @@ class Run:
     def result(self, step: str | None = None) -> Any:
         """Wait like `wait`, and return the workflow function's value. With `step`, return that step's result at once.
 
-        The value of a `coterie: 1` file is its outputs. Results are JSON, except for each `File`.
+        The value of a `coterie: 1` file is its outputs. Results are JSON, except for files, arrays and tables.
         Raise UserError if the result is unavailable.
         """
         if step is None:
@@ -105,9 +109,11 @@ class Run:
     def items(self, step: str) -> "list[ItemResult]":
         """Return all items of a map in the order of its input, even if the run failed. This needs placement "job".
 
-        An item is "unfinished" until its batch has ended. Raise UserError if the map has not started.
+        An item is "unfinished" until its result is committed. Raise UserError if the map has not started.
         """
-        return list(self._reader.read_items(step))
+        dispatchers = [job["id"] for job in self.document["jobs"] if job.get("is_dispatcher")]
+        dispatcher = next((job for job in dispatchers if job.removesuffix(DISPATCH_SUFFIX) == step), None)
+        return list(self._reader.read_items(step, dispatcher))
 
     def _resolve_returned(self) -> Any:
         from coterie.engine.distributed.payload import WORKFLOW_JOB_ID
@@ -182,9 +188,18 @@ class Run:
                     break
         except TimeoutError:
             raise TimeoutError(f"{self.id} is {self.status} after {timeout:g} s") from None
+        self._warn()
         if self.status != "success":
             raise RunFailed(self)
         return self
+
+    def _warn(self) -> None:
+        """Pass on what the jobs of a Python workflow have found, such as a global with another value."""
+        outputs = (job["outputs"] for job in self.document["jobs"] if "state" in job["outputs"])
+        lines = {line for output in outputs for line in output.get("warnings", "").splitlines()}
+        for line in sorted(lines - self._warned):
+            self._warned.add(line)
+            warnings.warn(strip_control_characters(line), stacklevel=3)
 
     def tests(self) -> Mapping[str, JobTestsDocument]:
         """Return the numbers of tests and the failed tests of the jobs that wrote JUnit reports, by job ID."""

@@ -6,15 +6,17 @@ import shutil
 import tempfile
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Literal
 
 from coterie.client.calls.client import Client
+from coterie.client.list_source import DaemonList
+from coterie.client.received_values import ValueReceiver
 from coterie.engine.distributed.stored_results import RESULT_MEMBER, RETURNED_ARTIFACT, StoredMap
 from coterie.engine.functions.archives import Archives
-from coterie.engine.functions.file import REFERENCE_KEY, Reference, restore_file
-from coterie.engine.functions.values import to_json_or_document
+from coterie.engine.queue.item_results import UNFINISHED, iter_results
+from coterie.formats.lists.plan import ITEMS_MEMBER, Item, name_list
 from coterie_protocols.errors import UserError
 
 
@@ -33,7 +35,7 @@ class ItemResult:
 
 
 class ResultReader:
-    """Returns results as JSON, except for each `File`. The methods raise UserError if a result is unavailable."""
+    """Returns results as `ValueReceiver.to_json` does. The methods raise UserError if a result is unavailable."""
 
     def __init__(self, calls: Client, run: str) -> None:
         self._calls = calls
@@ -43,8 +45,9 @@ class ResultReader:
     def read_result(self, outputs: Mapping[str, str]) -> Any:
         """Return the result of a completed step, given the outputs of its job."""
         artifact = outputs.get("artifact")
-        data = self._archives.read(artifact, RESULT_MEMBER) if artifact else outputs.get("result") or "null"
-        return self._convert(json.loads(data))
+        if artifact:
+            return self._convert(json.loads(self.archives.read(artifact, RESULT_MEMBER)))
+        return self._convert(json.loads(outputs.get("value") or outputs.get("result") or "null"))
 
     def read_returned(self) -> Mapping[str, Any]:
         """Return the results that the workflow returns, by step, if one job has run all steps."""
@@ -52,11 +55,26 @@ class ResultReader:
             raise UserError("the run has not stored the workflow's value", "run it on a machine with release 0.6")
         return dict(self.read_result({"artifact": RETURNED_ARTIFACT}))
 
-    def read_items(self, step: str) -> Iterator[ItemResult]:
-        stored = StoredMap(self._archives, step)
+    def read_items(self, step: str, dispatcher: str | None) -> Iterator[ItemResult]:
+        """`dispatcher` is the job of a map that runs from a queue."""
+        stored = StoredMap(self.archives, step)
         artifacts = self._list_artifacts()
         if stored.items_artifact not in artifacts:
             raise UserError(f"the run has no items for {step!r}", "name a map that has started, with placement 'job'")
+        return self._read_batches(stored, artifacts) if dispatcher is None else self._read_queue(dispatcher)
+
+    def _read_queue(self, dispatcher: str) -> Iterator[ItemResult]:
+        lines = self.archives.read(name_list(dispatcher), ITEMS_MEMBER).splitlines()
+        for index, record, data in iter_results(DaemonList(self._calls, self._run, dispatcher), len(lines), []):
+            item = self._convert(json.loads(Item.decode(lines[index]).text))
+            if record is None:
+                yield ItemResult(index, item, "unfinished", None, UNFINISHED)
+            elif record.row.error:
+                yield ItemResult(index, item, "failed", None, record.row.error)
+            else:
+                yield ItemResult(index, item, "completed", self._convert(json.loads(data)), "")
+
+    def _read_batches(self, stored: StoredMap, artifacts: set[str]) -> Iterator[ItemResult]:
         batches = range(len(stored.read_division().sizes))
         inputs = (item for batch in batches for item in stored.read_items(batch))
         for item, row in zip(inputs, stored.read_rows(artifacts), strict=True):
@@ -64,14 +82,7 @@ class ResultReader:
             yield ItemResult(row.index, self._convert(item), state, self._convert(row.result), row.error)
 
     def _convert(self, document: Any) -> Any:
-        return json.loads(json.dumps(to_json_or_document(document)), object_hook=self._receive_file)
-
-    def _receive_file(self, document: dict[str, Any]) -> object:
-        match document.get(REFERENCE_KEY):
-            case [str(artifact), str(member)]:
-                return restore_file(None, Reference(artifact, member), self._archives.extract)
-            case _:
-                return document
+        return self._receiver.to_json(document)
 
     def _list_artifacts(self) -> set[str]:
         return {artifact["name"] for artifact in self._calls.artifacts(self._run)["artifacts"]}
@@ -83,8 +94,12 @@ class ResultReader:
         return Path(directory)
 
     @cached_property
-    def _archives(self) -> Archives:
-        return Archives(self._download, self._directory / "files")
+    def archives(self) -> Archives:
+        return Archives(self._download, self._directory / "files", partial(DaemonList, self._calls, self._run))
+
+    @cached_property
+    def _receiver(self) -> ValueReceiver:
+        return ValueReceiver(self.archives)
 
     def _download(self, artifact: str) -> Path:
         if artifact not in self._downloads:

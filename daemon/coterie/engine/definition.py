@@ -33,8 +33,9 @@ class TaskOptions:
     `merge` decides, from the outcomes of its dependencies, whether the step runs. `continue_on_error` makes a failure
     count as completed. `compensate` is a function that undoes the step if the execution fails later.
 
-    `rate`, such as "10/s" or "100/15m", limits how often the task starts, including retries. In a distributed run,
-    `runs_on` has the labels that its machine needs, and `batch_size` is the number of a map's items in each job.
+    `rate`, such as "10/s" or "100/15m", limits how often the task starts, including retries. `host_rate` does so for
+    each host, which is that of the first URL in a map's item. In a distributed run, `runs_on` has the labels that its
+    machine needs, and `batch_size` is the most items of a map that a worker takes at a time.
 
     `state` names a directory that passes to the next run. The task finds it in `current_context().state_dir`.
     """
@@ -55,6 +56,7 @@ class TaskOptions:
     batch_size: int | None = None
     runs_on: str | Sequence[str] = ()
     state: str | None = None
+    host_rate: str | None = None
 
     def retry_config(self) -> RetryConfig:
         """Return the retry policy from `retry` or `max_retries`. Raise UserError if both are set or one is invalid."""
@@ -72,15 +74,16 @@ class TaskOptions:
 
 
 def parse_distribution_options(options: TaskOptions) -> dict[str, Any]:
-    """Return the fields of a StepSpec from `rate` to `state`. Raise UserError if one is invalid."""
+    """Return the fields of a StepSpec from `rate` on. Raise UserError if one is invalid."""
     parsed: dict[str, Any] = {}
-    if options.rate is not None:
-        from coterie.formats.quantities import parse_rate  # slow to import
+    for name, text in (("rate", options.rate), ("host_rate", options.host_rate)):
+        if text is not None:
+            from coterie.formats.quantities import parse_rate  # slow to import
 
-        try:
-            parsed["rate"] = parse_rate(options.rate)
-        except ValueError as error:
-            raise UserError(f"rate {error}") from None
+            try:
+                parsed[name] = parse_rate(text)
+            except ValueError as error:
+                raise UserError(f"{name} {error}") from None
     if options.batch_size is not None:
         if type(options.batch_size) is not int or options.batch_size < 1:
             raise UserError(f"batch_size must be a positive integer, got {options.batch_size!r}")
@@ -282,14 +285,15 @@ class Workflow:
             for step in self._specs
         ]
 
-    def spec(self, *, stays_here: bool = False) -> WorkflowSpec:
+    def spec(self, *, stays_here: bool = False, leaf: Leaf = pickle_value) -> WorkflowSpec:
         """Return the workflow as a WorkflowSpec.
 
         With `stays_here`, the spec is valid only in this process and argument objects are passed by reference.
-        Otherwise the objects are pickled. Raise UserError if pickling fails.
+        Otherwise `leaf` pickles the objects. Raise UserError if pickling fails.
         """
-        steps = self._specs if stays_here or not self.objects else map(_make_step_portable, self._specs)
-        return replace(self._head, steps=tuple(steps))
+        if stays_here or not self.objects:
+            return replace(self._head, steps=tuple(self._specs))
+        return replace(self._head, steps=tuple(_make_step_portable(step, leaf) for step in self._specs))
 
     def _register_function(self, function: Callable[..., Any]) -> str:
         """Register a function under its import path, numbered if the path is taken (as with lambdas and closures)."""
@@ -298,14 +302,16 @@ class Workflow:
         while self.functions.setdefault(name, function) != function:
             count += 1
             name = f"{path}#{count}"
-        if function.__module__ == "__main__":  # the name used by earlier releases, so that their executions can resume
+        if (
+            getattr(function, "__module__", None) == "__main__"
+        ):  # the name used by earlier releases, so that their executions can resume
             self.functions.setdefault(f"__main__{name[name.index(':') :]}", function)
         return name
 
 
-def _make_step_portable(step: StepSpec) -> StepSpec:
+def _make_step_portable(step: StepSpec, leaf: Leaf) -> StepSpec:
     try:
-        return replace(step, config=make_portable(dict(step.config)))
+        return replace(step, config=make_portable(dict(step.config), leaf))
     except ConfigurationFailure as error:
         raise UserError(
             f"invalid argument for step '{step.id}': {error}", "create the object inside the task that uses it"
@@ -331,3 +337,4 @@ class TaskOptionTypes(TypedDict, total=False):
     batch_size: int | None
     runs_on: str | Sequence[str]
     state: str | None
+    host_rate: str | None

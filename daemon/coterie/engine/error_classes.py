@@ -1,9 +1,11 @@
 """Error classes, the exceptions that let steps declare one, and error formatting."""
 
+import re
 import traceback
 from collections.abc import Mapping
+from datetime import UTC
 from types import TracebackType
-from typing import Final, Literal, get_args
+from typing import Any, Final, Literal, get_args
 
 from coterie.engine.text_cuts import CUTS
 from coterie_protocols.errors import UserError
@@ -29,6 +31,7 @@ _FRAMEWORK_PACKAGES: Final = ("coterie.engine", "anyio.", "trio.", "outcome.")
 
 MESSAGE_CHARACTERS_MAX: Final = 2_000
 DETAIL_CHARACTERS_MAX: Final = 16_000
+_DECIMAL: Final = re.compile(r"[0-9]+(\.[0-9]*)?|\.[0-9]+")
 RETRY_AFTER_S_MAX: Final = 6 * 3600.0
 """The upper limit for Retry-After delays, the same as in urllib3."""
 
@@ -143,24 +146,44 @@ def classify_http_status(status: int) -> ErrorClass:
     return by_number.get(status, "validation" if status >= 400 else "configuration")
 
 
+def read_retry_after(headers: Any, now_s: float | None) -> float | None:
+    """Return the seconds for which the headers of a response ask a client to wait, or None.
+
+    A date is compared with the `Date` header if there is one, since both come from the server's clock.
+    """
+
+    def get_text(name: str) -> str:
+        value = headers.get(name) or headers.get(name.lower())
+        return value.strip() if isinstance(value, str) else ""
+
+    if _DECIMAL.fullmatch(milliseconds := get_text("Retry-After-Ms")):
+        return min(float(milliseconds) / 1000, RETRY_AFTER_S_MAX)
+    text = get_text("Retry-After")
+    return parse_retry_after(text, _parse_date(get_text("Date")) or now_s) if text else None
+
+
 def parse_retry_after(text: str, now_s: float | None) -> float | None:
     """Parse a Retry-After header (RFC 9110, 10.2.3) into seconds, capped at RETRY_AFTER_S_MAX, or None if invalid.
 
     `now_s` is the Unix time used for HTTP dates, which are ignored if it is None. A date in the past yields 0.
     """
     text = text.strip()
-    if text.isascii() and text.isdigit():
-        # Truncate first, because int() rejects very long digit strings.
-        return min(float(text[:20]), RETRY_AFTER_S_MAX)
-    if now_s is None:
+    if _DECIMAL.fullmatch(text):
+        return min(float(text), RETRY_AFTER_S_MAX)
+    at_s = _parse_date(text)
+    if at_s is None or now_s is None:
         return None
+    return min(max(at_s - now_s, 0.0), RETRY_AFTER_S_MAX)
+
+
+def _parse_date(text: str) -> float | None:
     from email.utils import parsedate_to_datetime  # deferred: the import takes 9 ms
 
     try:
-        at_s = parsedate_to_datetime(text).timestamp()
+        date = parsedate_to_datetime(text)
+        return date.replace(tzinfo=date.tzinfo or UTC).timestamp()
     except (ValueError, TypeError, OverflowError, IndexError):
         return None
-    return min(max(at_s - now_s, 0.0), RETRY_AFTER_S_MAX)
 
 
 def truncate_middle(text: str, characters_max: int) -> str:

@@ -23,6 +23,7 @@ from coterie.engine.error_classes import (
     format_traceback,
     get_error_message,
     parse_retry_after,
+    read_retry_after,
     truncate_middle,
 )
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
@@ -248,7 +249,8 @@ def _classify_built_in(error: BaseException) -> ErrorClass | None:
     if (exit_code := _get_exit_code(error)) is not None:
         return classify_exit_code(exit_code)
     for base in type(error).__mro__:
-        if error_class := _TYPES.get(f"{base.__module__}.{base.__qualname__}"):
+        module = "httpx" if base.__module__ == "httpx2" else base.__module__
+        if error_class := _TYPES.get(f"{module}.{base.__qualname__}"):
             return error_class
     return _ERRNOS.get(error.errno or 0) if isinstance(error, OSError) else None
 
@@ -301,8 +303,7 @@ def _get_retry_after_s(error: BaseException, now_s: float | None) -> float | Non
         delay_s = error.retry_after_s
         return None if delay_s is None else min(max(delay_s, 0.0), RETRY_AFTER_S_MAX)
     response = _get_http_response(error)
-    value = None if response is None else response[1].get("Retry-After")
-    return parse_retry_after(value, now_s) if isinstance(value, str) else None
+    return None if response is None else read_retry_after(response[1], now_s)
 
 
 def _get_searchable_text(error: BaseException) -> str:

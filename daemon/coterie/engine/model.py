@@ -88,6 +88,7 @@ class StepSpec:
     batch_size: int = 0
     runs_on: tuple[str, ...] = ()
     state: str = ""
+    host_rate: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)

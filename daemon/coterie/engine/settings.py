@@ -39,3 +39,5 @@ class EngineSettings:
     state_root: Path | None = None
     """The directory of named states. By default, it is that of the user's local runs."""
     refuses_state: bool = False
+    worker_idle_s: float = 60.0
+    """How long a worker process may be idle before it is stopped."""

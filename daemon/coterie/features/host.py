@@ -1,7 +1,8 @@
 """What a feature gets from the daemon, and where it adds to the daemon."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from prometheus_client.registry import Collector
 
@@ -45,6 +46,14 @@ OpenSaves = Callable[[Run, str, Cid], SavedParts]
 PublishProgress = Callable[[StartTask, BatchProgress], None]
 
 
+@dataclass(frozen=True, slots=True)
+class ListResults:
+    """Gives a run's jobs the results of its lists. Both functions take the run and the dispatcher's job first."""
+
+    read_page: Callable[[str, str, int, str], Awaitable[bytes]]
+    fetch_part: Callable[[str, str, str], Awaitable[Path]]
+
+
 @dataclass(slots=True, kw_only=True)
 class Extensions(ApiExtensions):
     """What features add to the daemon. Each default is the daemon's behavior without any feature."""
@@ -61,6 +70,7 @@ class Extensions(ApiExtensions):
     state_openers: list[OpenNamedDirectory] = field(default_factory=list[OpenNamedDirectory])
     progress_publishers: list[PublishProgress] = field(default_factory=list[PublishProgress])
     artifact_sources: list[ArtifactSource] = field(default_factory=list[ArtifactSource])
+    list_results: list[ListResults] = field(default_factory=list[ListResults])
     find_daemon_task: FindDaemonTask = lambda _: None
     job_tokens: TokenIssuer | None = None
     update_pull_request_comment: CommentUpdater | None = None

@@ -21,6 +21,8 @@ SERIAL_INPUT: Final = "serial"
 """Is `true` if a list never has two items at the same time."""
 JOBS_INPUT: Final = "jobs"
 """An input of a pilot's step: the most items that can run at once in the whole list."""
+LANES_OUTPUT: Final = "lanes"
+"""The output with that number of a job that has computed a list. It is empty if there is nothing to dispatch."""
 
 
 def is_generated_script(script: str) -> bool:

@@ -1,36 +1,55 @@
-"""Tests how a distributed run is fitted to the releases, labels and slots of the machines."""
+"""A distributed run uses what the releases of its machines offer."""
 
+import json
 from types import SimpleNamespace
 
 import pytest
 
-from coterie import Task, Workflow
+from coterie import task, workflow
 from coterie.client.distribution import choose_distribution
 from coterie.client.request import prepare
+from coterie.client.sending import Sender
+from coterie.engine.distributed.document import plan_distribution
+from coterie.engine.planning.spec_document import spec_from_json
 from coterie_protocols.errors import UserError
 
-MEMBERS = [
-    {"peer": "a", "state": "self", "version": "0.6", "slots": 2, "labels": []},
-    {"peer": "b", "state": "alive", "version": "newer", "slots": 3, "labels": ["nas"]},
-    {"peer": "c", "state": "gone", "version": "0.6", "slots": 8, "labels": []},
-    {"peer": "d", "state": "alive", "version": "0.5", "slots": 16, "labels": ["tape"]},
-]
+
+def plan(mapped, own: str, *others: str):
+    """Each machine has its version as a label, and the caller's own has no slot."""
+    members = [
+        {"peer": f"p{number}", "version": version, "labels": [version], "slots": number, "state": "alive"}
+        for number, version in enumerate((own, *others))
+    ]
+    members[0]["state"] = "self"
+    calls = SimpleNamespace(members=lambda: {"members": members})
+    sender = Sender(calls)
+    prepared = prepare(workflow(id="w")(lambda: mapped.map([1, 2])).build(), None, sender)
+    distribution = choose_distribution(calls, prepared, "job", sender=sender)
+    return plan_distribution(
+        spec_from_json(prepared.document), {}, placement="job", source=False, distribution=distribution
+    )
 
 
-def choose(tree, **options):
-    workflow = Workflow("w")
-    workflow.add_task(Task("step", "module:function", **options))
-    calls = SimpleNamespace(members=lambda: {"members": MEMBERS})
-    return choose_distribution(calls, prepare(workflow, tree), "job")
+def test_a_map_runs_from_a_queue_that_no_older_machine_joins() -> None:
+    jobs = json.loads(plan(task(abs), "0.7", "0.6", "0.7").text)["jobs"]
+    assert list(jobs) == ["abs--items", "abs--dispatch", "abs--batch", "abs"]
+    assert all("coterie-0.7" in job["runs-on"] for job in jobs.values())
 
 
-def test_only_current_machines_that_are_online_count(tmp_path) -> None:
-    assert choose(tmp_path).count_slots([]) == 5
-    assert choose(tmp_path).count_slots(["NAS"]) == 3
+@pytest.mark.parametrize(
+    ("labels", "versions"), [([], ("0.7", "0.6")), ([], ("0.6", "0.7")), (["0.6"], ("0.7", "0.6", "0.7"))]
+)
+def test_a_run_that_needs_an_older_machine_has_only_what_that_knows(labels, versions) -> None:
+    planned = plan(task(runs_on=labels)(abs), *versions)
+    assert "coterie-0.7" not in planned.text
+    assert list(json.loads(planned.text)["jobs"]) == ["abs--items", "abs--batch", "abs"]
+    assert planned.payload["coterie"]["schema"] == "coterie.spread/3"
+    assert set(planned.payload["coterie"]["options"]) == {"requirements", "returned_steps", "returns", "maps"}
 
 
-def test_a_run_that_depends_on_an_older_machine_keeps_the_older_form(tmp_path) -> None:
-    assert choose(tmp_path, runs_on="tape") is None
-    assert choose(tmp_path, runs_on="absent") is not None
-    with pytest.raises(UserError, match=r"need release 0\.6"):
-        choose(tmp_path, runs_on="tape", rate="1/s")
+@pytest.mark.parametrize(
+    ("mapped", "cause"), [(task(host_rate="1/s")(abs), "host_rate"), (task(lambda item: item), "cannot be imported")]
+)
+def test_what_an_older_machine_would_get_wrong_is_refused(mapped, cause: str) -> None:
+    with pytest.raises(UserError, match=f"{cause}.* needs release 0.7"):
+        plan(mapped, "0.7", "0.6")

@@ -22,7 +22,7 @@ from coterie.engine.distributed.division import MapLimits, divide
 from coterie.engine.distributed.document import Distribution, plan_distribution
 from coterie.engine.distributed.payload import RunOptions
 from coterie.engine.executor.pacing import Pacer
-from coterie.engine.functions.archives import Archives
+from coterie.engine.functions.archives import Archives, open_job_archives
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.remote_step import main
 from coterie.engine.steps.process import ProcessExecutor
@@ -61,6 +61,7 @@ class MapRun:
         self.find_journal(batch).parent.mkdir(parents=True, exist_ok=True)
         output = self.directory / "output"
         output.write_text("")
+        open_job_archives.cache_clear()  # each job is a new process
         env = {
             "COTERIE_STEP": "fetch",
             "COTERIE_MAP_ROLE": role,
@@ -211,8 +212,17 @@ async def test_a_rate_applies_in_one_process(autojump_clock) -> None:
     assert sorted(await workflow(id="w")(lambda: now.map(range(3))).execute()) == [0, 30, 60]
 
 
+async def test_a_host_rate_applies_in_one_process(autojump_clock) -> None:
+    @task(host_rate="2/m")
+    async def now(_):
+        return trio.current_time()
+
+    urls = ["http://a/1", "http://a/2", "http://b"]
+    assert sorted(await workflow(id="w")(lambda: now.map(urls)).execute()) == [0, 0, 30]
+
+
 @pytest.mark.parametrize(
-    "options", [{"rate": 10}, {"rate": "0/s"}, {"rate": "1/0s"}, {"batch_size": 0}, {"runs_on": 3}]
+    "options", [{"host_rate": 1}, {"rate": 10}, {"rate": "0/s"}, {"rate": "1/0s"}, {"batch_size": 0}, {"runs_on": 3}]
 )
 def test_an_invalid_option_is_named(options) -> None:
     with pytest.raises(UserError, match=next(iter(options))):

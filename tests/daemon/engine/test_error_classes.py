@@ -74,7 +74,7 @@ def test_http_statuses(status: int, error_class: ErrorClass) -> None:
         ("Sat, 21 Nov 2026 17:00:00 GMT", 0.0),
         ("Sat, 21 Nov 2099 17:00:00 GMT", RETRY_AFTER_S_MAX),
         ("-5", None),
-        ("1.5", None),
+        ("1.5", 1.5),
         ("٣", None),
         ("", None),
         ("soon", None),

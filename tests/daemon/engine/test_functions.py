@@ -21,7 +21,6 @@ import pytest
 from coterie.actions.sandbox.spawner import Spawner
 from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import Classifier, ConfigurationFailure, StepFailed, TemporaryFailure
-from coterie.engine.functions import worker_pool as workers_module
 from coterie.engine.functions.binding import (
     NO_ITEM,
     bind_arguments,
@@ -563,16 +562,14 @@ def test_worker_count_is_bounded_and_idle_workers_are_evicted(tmp_path: Path) ->
 
 @pytest.mark.slow
 @backends
-def test_idle_workers_end(backend: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workers_module, "IDLE_S", 0.05)
-
+def test_idle_workers_end(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
         pid = await pool.call("pid")
         await anyio.to_thread.run_sync(wait_for_exit, pid)
         assert pool.workers.idle == 0
         assert await pool.call("pid") != pid
 
-    run_with_pool(backend, tmp_path, test)
+    run_with_pool(backend, tmp_path, test, EngineSettings(env={"PATH": PATH}, worker_idle_s=0.05))
 
 
 def test_unusable_interpreter_is_reported(tmp_path: Path) -> None:

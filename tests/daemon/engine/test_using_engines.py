@@ -22,7 +22,7 @@ from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.results import CACHED_BYTES_MAX, ResultStore
 from coterie.engine.executor.submissions import CACHED_RESULTS_MAX
-from coterie.engine.functions.worker_pool import WorkerCall
+from coterie.engine.functions.worker_handle import WorkerProcess
 from coterie.engine.journal.port import ExecutionRecord, StepRow
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.outcome import WorkflowFailed
@@ -352,8 +352,10 @@ def test_a_process_is_sent_the_item_of_a_map_and_not_all_of_them(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[str] = []
-    message = WorkerCall.to_message
-    monkeypatch.setattr(WorkerCall, "to_message", lambda *args: sent.append(repr(created := message(*args))) or created)
+    send = WorkerProcess.send
+    monkeypatch.setattr(
+        WorkerProcess, "send", lambda worker, message: sent.append(repr(message)) or send(worker, message)
+    )
 
     @workflow
     def measures() -> list[int]:

@@ -29,7 +29,7 @@ from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.functions.iterators import materialize_iterators
-from coterie.engine.functions.objects import LocalObjects, pickle_value, pickle_with_json
+from coterie.engine.functions.objects import LocalObjects, add_json_view, pickle_value
 from coterie.engine.functions.readable import to_readable_json
 from coterie.engine.functions.values import as_json, decode_value, encode_value, make_portable
 from coterie.engine.settings import EngineSettings
@@ -42,6 +42,10 @@ class Colour(enum.Enum):
 
 class Level(enum.IntEnum):
     LOW = 1
+
+
+def pickle_with_json(value):
+    return add_json_view(pickle_value(value), value)
 
 
 @dataclasses.dataclass(frozen=True)

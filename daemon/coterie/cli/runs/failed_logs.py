@@ -14,7 +14,7 @@ from coterie.cluster.views import StepView
 from coterie.formats.documents import JobDocument, RunDocument
 from coterie.formats.generated_steps import EXECUTOR_INPUT
 from coterie.formats.log_lines import GROUP, TIMESTAMP_CHARS, select_job_lines, select_step_lines
-from coterie_protocols.names import BATCH_SUFFIX, CALL_SEPARATOR
+from coterie_protocols.names import CALL_SEPARATOR, name_pilots
 from coterie_protocols.results import BACKGROUND_FAILED, classify
 
 BLOCK_LINES: Final = 1_000
@@ -72,7 +72,7 @@ def _read_failed_lines(
 
 def _is_dismissed_pilot(run: RunDocument, job: JobDocument) -> bool:
     """Whether the job has failed only because its list has. It was stopped, so it has no records of its steps."""
-    pilots = {other["id"] + BATCH_SUFFIX for other in run["jobs"] if other.get("is_dispatcher")}
+    pilots = {name_pilots(other["id"]) for other in run["jobs"] if other.get("is_dispatcher")}
     return job["job"] in pilots and not job["reason"]
 
 

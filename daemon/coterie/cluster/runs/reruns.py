@@ -27,7 +27,7 @@ from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX, STATE_LABEL
+from coterie_protocols.names import ITEMS_SUFFIX, STATE_LABEL, name_pilots
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.authority.trust import describe_origin
@@ -233,7 +233,7 @@ class RerunPlanner:
         """Return the distinct jobs that the request names, or `[""]` if it names none. May raise UserError."""
         named = {self._resolve_job(run, submission, job) for job in (request.job, *request.jobs) if job}
         # Members of 0.6.0 do not know that a dispatcher needs its pilots, and would record their earlier results.
-        pilots = {job + BATCH_SUFFIX for job in named if job in run.specs and is_dispatcher(run.specs[job])}
+        pilots = {name_pilots(job) for job in named if job in run.specs and is_dispatcher(run.specs[job])}
         jobs = sorted(named | pilots)
         if len(jobs) > 1 and (older := self.replica.members.find_older_than(RERUN_JOBS_VERSION)):
             names = ", ".join(map(self.replica.members.get_name, older))

@@ -43,7 +43,7 @@ async def open_batch(
     # A job that takes another's place waits for a whole turn, because that one may have just started an item.
     first_turn = min(number, division.window) if attempt == 1 else division.window
     pacer = Pacer(division.window, first_turn, is_batch=True)
-    with closing(BatchJournal(temporary / STATE_DIR / JOURNAL_MEMBER, _mask)) as journal:
+    with closing(BatchJournal(temporary / STATE_DIR / JOURNAL_MEMBER, mask_text)) as journal:
         pending = {index: item for index, item in items if index not in journal.restored}
         try:
             async with anyio.create_task_group() as tasks:
@@ -65,7 +65,7 @@ def write_progress(output: Path, progress: BatchProgress) -> None:
     write_outputs(output, {"progress": json.dumps(asdict(progress), ensure_ascii=False)})
 
 
-def _mask(text: str) -> str:
+def mask_text(text: str) -> str:
     """The runner shortens the text. It gets more than it keeps, so that it recognizes a secret at the cut."""
     start = text[: 4 * MASKED_CHARS_MAX].encode(errors="backslashreplace").decode()
     return str(ask_runner("mask", text=start, chars_max=MASKED_CHARS_MAX))

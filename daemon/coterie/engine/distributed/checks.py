@@ -115,7 +115,9 @@ def _iter_job_caveats(spec: WorkflowSpec) -> Iterator[str]:
         "priority is ignored: all steps use the priority of the run": [
             step.id for step in spec.steps if step.priority != spec.priority
         ],
-        "only the items of a map share a rate: use map": [step.id for step in spec.steps if step.rate],
+        "only the items of a map share a rate: use map": [
+            step.id for step in spec.steps if step.rate or step.host_rate
+        ],
         "queue_timeout is ignored: steps wait for a machine indefinitely": [
             step.id for step in spec.steps if step.queue_timeout_s is not None
         ],

@@ -8,19 +8,24 @@ from typing import Final
 from coterie.engine.distributed.batch_jobs import sanitize_name
 from coterie.engine.distributed.checks import Placement, check_distributable, list_caveats
 from coterie.engine.distributed.division import BATCHES_MAX, MapLimits
-from coterie.engine.distributed.job_builder import JobBuilder, list_labels
+from coterie.engine.distributed.job_builder import Job, JobBuilder, list_labels
 from coterie.engine.distributed.payload import (
     WORKFLOW_JOB_ID,
+    QueueOptions,
     RunOptions,
     build_payload,
 )
 from coterie.engine.model import Json, StepSpec, WorkflowSpec, validate_inputs
 from coterie.engine.planning.plan import make_plan
 from coterie.engine.planning.spec_values import InvalidSpec
+from coterie.engine.queue.listing import get_child
 from coterie.engine.steps.factory import StepExecutorFactory
 from coterie.engine.template_checks import find_reference_problems
 from coterie.engine.templates import find_template_references
-from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX, TASKS_MAX
+from coterie.formats.lists.pilots import Fleet
+from coterie.formats.lists.plan import Plan
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, ITEMS_SUFFIX, TASKS_MAX
+from coterie_protocols.resources import parse_request
 from coterie_protocols.workflow.syntax.steps import validate_id
 
 EVENT: Final = "workflow_dispatch"
@@ -40,6 +45,14 @@ class Distribution:
     options: RunOptions
     project: str = ""
     """The value of PROJECT_VARIABLE."""
+    count_machines: Callable[[Sequence[str]], int] = lambda _: 1
+    labels: Sequence[str] = ()
+    """What the machines need to load the run's functions and values."""
+
+    def find_fleet(self, step: StepSpec) -> Fleet:
+        labels = list_labels([step])
+        slots = max(1, self.count_slots(labels))
+        return Fleet(max(1, self.count_machines(labels)), slots, reserves=bool(parse_request(labels)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,33 +89,55 @@ def plan_distribution(
     check_distributable(spec, placement)
     caveats = list_caveats(spec, placement)
     full_spec = spec if placement == "run" else add_outputs_step(spec)
-    options = distribution.options if distribution else None
+    builder = JobBuilder(full_spec, source, None)
+    if distribution is not None:
+        builder = JobBuilder(full_spec, source, distribution.options, distribution.project, distribution.labels)
     if distribution is not None and placement == "job":
-        limits = _plan_maps(full_spec, distribution)
-        options = replace(distribution.options, maps=limits)
-        undivided = [step.id for step in spec.steps if step.type == "map" and step.id not in limits]
+        builder, undivided = _plan_maps(builder, distribution)
         caveats += tuple(f"the map {id_} is one job: use fewer steps, or a short, distinct ID" for id_ in undivided)
-    builder = JobBuilder(full_spec, source, options, distribution.project if distribution else "")
     jobs = builder.build_whole_workflow() if placement == "run" else builder.build_steps()
+    return DistributedPlan(_encode(spec, jobs), build_payload(full_spec, resolved_inputs, builder.options), caveats)
+
+
+def plan_map(spec: WorkflowSpec, plan: Plan, distribution: Distribution, *, source: bool) -> DistributedPlan:
+    """Like `plan_distribution`, for a workflow whose only step is a map, and whose list the caller uploads."""
+    make_plan(spec, check_step=StepExecutorFactory.check_step)
+    check_distributable(spec, "job")
+    [step] = spec.steps
+    queue = QueueOptions({step.id: distribution.find_fleet(step)}, has_exact_results=True)
+    options = replace(distribution.options, queue=queue)
+    jobs = JobBuilder(spec, source, options, distribution.project, distribution.labels).build_list(plan)
+    return DistributedPlan(_encode(spec, jobs), build_payload(spec, {}, options))
+
+
+def _encode(spec: WorkflowSpec, jobs: Mapping[str, Job]) -> str:
     document = {"name": sanitize_name(spec.name or spec.id), "on": EVENT, "jobs": jobs}
-    text = json.dumps(document, ensure_ascii=False, indent=1)
-    return DistributedPlan(text, build_payload(full_spec, resolved_inputs, options), caveats)
+    return json.dumps(document, ensure_ascii=False, indent=1)
 
 
-def _plan_maps(spec: WorkflowSpec, distribution: Distribution) -> dict[str, MapLimits]:
-    """Return the limits of the maps whose added jobs fit in the run."""
-    ids = {step.id.lower() for step in spec.steps}
+def _plan_maps(builder: JobBuilder, distribution: Distribution) -> tuple[JobBuilder, list[str]]:
+    """Return a builder for the maps whose added jobs fit in the run, and the IDs of the others."""
+    steps = builder.spec.steps
+    options = distribution.options
+    ids = {step.id.lower() for step in steps}
+    suffixes = (ITEMS_SUFFIX, BATCH_SUFFIX, *([DISPATCH_SUFFIX] if options.queue else []))
 
     def is_available(id_: str) -> bool:
         return validate_id(id_) is None and id_.lower() not in ids
 
-    maps = [step for step in spec.steps if step.type == "map"]
-    maps = [step for step in maps if is_available(step.id + ITEMS_SUFFIX) and is_available(step.id + BATCH_SUFFIX)]
-    jobs_per_map = (TASKS_MAX - len(spec.steps)) // max(1, len(maps))
-    batches_max = min(BATCHES_MAX, jobs_per_map - 2)  # one job divides the items, and one expands to the batches
+    all_maps = [step for step in steps if step.type == "map"]
+    maps = [step for step in all_maps if all(is_available(step.id + suffix) for suffix in suffixes)]
+    jobs_per_map = (TASKS_MAX - len(steps)) // max(1, len(maps))
+    # One job lists the items. Another is the dispatcher, or expands to the batches.
+    batches_max = min(BATCHES_MAX, jobs_per_map - 2)
     if batches_max < 1:
-        return {}
-    return {step.id: MapLimits(max(1, distribution.count_slots(list_labels([step]))), batches_max) for step in maps}
+        maps = []
+    fleets = {step.id: distribution.find_fleet(step) for step in maps}
+    queued = {step.id for step in maps if options.queue and get_child(step).type != "map"}
+    limits = {id_: MapLimits(fleet.slots, batches_max) for id_, fleet in fleets.items() if id_ not in queued}
+    queue = options.queue and replace(options.queue, maps={id_: fleets[id_] for id_ in sorted(queued)})
+    builder = replace(builder, options=replace(options, maps=limits, queue=queue), pilots_max=batches_max)
+    return builder, [step.id for step in all_maps if step.id not in fleets]
 
 
 def add_outputs_step(spec: WorkflowSpec) -> WorkflowSpec:

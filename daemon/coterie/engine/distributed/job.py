@@ -10,9 +10,11 @@ from typing import Any, Final, Literal, cast
 from coterie.engine.distributed.batch_jobs import STATE_DIR
 from coterie.engine.distributed.payload import (
     BATCH_VARIABLE,
+    EVENT_VARIABLE,
     ROLE_VARIABLE,
     STEP_VARIABLE,
     WORKFLOW_JOB_ID,
+    QueueOptions,
     RunOptions,
     find_required_steps,
     read_json,
@@ -23,16 +25,27 @@ from coterie.engine.distributed.stored_results import RESULT_MEMBER, name_files,
 from coterie.engine.executor.execution import LOST_ATTEMPTS_MAX
 from coterie.engine.executor.state import ExecutionState
 from coterie.engine.functions.archives import Archives, open_job_archives
+from coterie.engine.functions.file import INDEX_PLACEHOLDER
+from coterie.engine.functions.messages import WARNING_PREFIX
 from coterie.engine.functions.values import to_plain_json_bytes
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
 from coterie.engine.text_cuts import CUTS
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import INLINE_OUTPUTS_BYTES_MAX, OUTPUT_CHARS_MAX, Status
+from coterie_protocols.names import DISPATCH_SUFFIX, INLINE_OUTPUTS_BYTES_MAX, OUTPUT_CHARS_MAX, Status
 
 NULL: Final = "null"
 RUNNER_VARIABLES: Final = frozenset(
-    {STEP_VARIABLE, ROLE_VARIABLE, BATCH_VARIABLE, "GITHUB_OUTPUT", "GITHUB_ENV", "GITHUB_PATH", "GITHUB_STATE"}
+    {
+        EVENT_VARIABLE,
+        STEP_VARIABLE,
+        ROLE_VARIABLE,
+        BATCH_VARIABLE,
+        "GITHUB_OUTPUT",
+        "GITHUB_ENV",
+        "GITHUB_PATH",
+        "GITHUB_STATE",
+    }
 )
 """Variables that the job's process uses to communicate with the runner. Child processes do not inherit them."""
 
@@ -41,6 +54,7 @@ RESULT_BYTES_MAX: Final = INLINE_OUTPUTS_BYTES_MAX - 2048
 
 ERROR_CHARS_MAX: Final = 1000
 SUCCESS_STATES: Final = frozenset({"completed", "skipped"})
+WARNINGS_MAX: Final = 8
 MS: Final = 1000
 _ADD_MASK: Final = "::add-mask::"
 
@@ -144,8 +158,19 @@ class JobAssignment:
         return open_job_archives(self.temporary)
 
     @property
+    def queue(self) -> QueueOptions | None:
+        return None if self.options is None else self.options.queue
+
+    @property
+    def dispatcher(self) -> str:
+        """The job that dispatches the items of its map."""
+        return self.step if self.queue is not None and self.queue.has_exact_results else self.step + DISPATCH_SUFFIX
+
+    @property
     def outbox(self) -> Path:
         """The directory of the files that tasks return, which has the name of their artifact."""
+        if self.role == "pilot":
+            return self.temporary / STATE_DIR / f"{self.dispatcher}.item-{INDEX_PLACEHOLDER}"
         owner = self.step or WORKFLOW_JOB_ID
         if self.role == "batch":
             owner = name_journal(self.step, self.batch)
@@ -172,7 +197,9 @@ class JobAssignment:
 def read_assignment(environ: Mapping[str, str], cwd: Path) -> JobAssignment:
     """Read the assignment from the runner's environment variables. Raise UserError if one is missing."""
     try:
-        spec, inputs, options = read_payload(read_json(Path(environ["GITHUB_EVENT_PATH"])))
+        spec, inputs, options = read_payload(
+            read_json(Path(environ.get(EVENT_VARIABLE) or environ["GITHUB_EVENT_PATH"]))
+        )
         return JobAssignment(
             spec=spec,
             inputs=inputs,
@@ -218,6 +245,7 @@ class StepReport:
     error: str = ""
     value: str = ""
     other_outputs: Mapping[str, str] = field(default_factory=dict[str, str])
+    warnings: Sequence[str] = ()
 
     @classmethod
     def from_result(cls, data: bytes | None, arm: str = "") -> "StepReport":
@@ -228,7 +256,7 @@ class StepReport:
 
     @property
     def size(self) -> int:
-        return len(self.result.encode()) + len(self.value.encode())
+        return sum(len(text.encode()) for text in (self.result, self.value, *self.warnings))
 
     @property
     def fits_in_outputs(self) -> bool:
@@ -255,6 +283,8 @@ class StepReport:
         outputs["error"] = CUTS.truncate(self.error, ERROR_CHARS_MAX)
         if self.value:
             outputs["value"] = self.value
+        if self.warnings:
+            outputs["warnings"] = "\n".join(self.warnings)
         write_outputs(path, outputs)
 
 
@@ -275,11 +305,22 @@ class StepPrinter:
         self._step = step
         self._is_whole_workflow = not step
         self._started: set[tuple[str, int, int]] = set()
+        self.warnings: list[str] = []
+        """What workers have printed for the caller."""
+        self.add_mask: Callable[[str], object] | None = None
+        """Set if the runner does not look for commands in the job's output."""
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
         """Print one line of a step's output."""
         if text.startswith(_ADD_MASK):
             CUTS.keep_whole(text.removeprefix(_ADD_MASK))
+            if self.add_mask is not None:
+                self.add_mask(text.removeprefix(_ADD_MASK))
+                return
+        if text.startswith(WARNING_PREFIX) and len(self.warnings) < WARNINGS_MAX:
+            self.warnings[:] = dict.fromkeys((*self.warnings, text.removeprefix(WARNING_PREFIX)))
+            if self.add_mask is not None:
+                text = f"warning: {text.removeprefix(WARNING_PREFIX)}"
         self._write(self._add_prefix(step, text))
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:

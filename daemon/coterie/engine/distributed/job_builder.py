@@ -1,11 +1,11 @@
 """Builds the GitHub Actions jobs of a distributed run.
 
-A divided map has three parts. One job lists and divides its items, a matrix of batches runs them, and a job with the
-step's own ID gathers the results. `maps.py` has the code that they run.
+One job lists the items of a map, and a job with the step's own ID gathers the results. In between, a dispatcher and
+its pilots run the items, or else a matrix of batches does. `maps.py` and `engine/queue/` have their code.
 """
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -26,8 +26,21 @@ from coterie.engine.distributed.payload import (
 )
 from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
-from coterie.formats.generated_steps import PROJECT_VARIABLE
-from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX, STATE_ACTION, STATE_LABEL
+from coterie.engine.queue.listing import build_plan, count_lanes, get_child
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, LANES_OUTPUT, PROJECT_VARIABLE
+from coterie.formats.lists.pilots import DISPATCHER_STEP, PILOTS_MAX, Fleet, build_strategy
+from coterie.formats.lists.plan import ITEMS_MAX, Plan
+from coterie_protocols.names import (
+    BATCH_SUFFIX,
+    COMMAND_LABEL,
+    DISPATCH_SUFFIX,
+    DISPATCHER_LABEL,
+    ITEMS_SUFFIX,
+    PILOT_ACTION,
+    PILOT_LABEL,
+    STATE_ACTION,
+    STATE_LABEL,
+)
 from coterie_protocols.resources import NO_RESOURCES, Resources
 
 ANY_PEER: Final = "self-hosted"
@@ -35,7 +48,7 @@ ANY_PEER: Final = "self-hosted"
 
 JOB_TIMEOUT_MINUTES: Final = 7 * 24 * 60.0
 """The timeout of each job. Steps have their own timeouts, but only if the workflow sets them."""
-
+EXECUTOR_MODULE: Final = "coterie.engine.queue.executor"
 
 Job = dict[str, Any]
 
@@ -48,6 +61,13 @@ class JobBuilder:
     has_source: bool
     options: RunOptions | None
     project: str = ""
+    labels: Sequence[str] = ()
+    """For the jobs that load the run's functions and values."""
+    pilots_max: int = PILOTS_MAX
+
+    @property
+    def _queues(self) -> Mapping[str, Fleet]:
+        return {} if self.options is None or self.options.queue is None else self.options.queue.maps
 
     def build_whole_workflow(self) -> dict[str, Job]:
         name = self.spec.name or self.spec.id
@@ -58,13 +78,62 @@ class JobBuilder:
     def build_steps(self) -> dict[str, Job]:
         jobs: dict[str, Job] = {}
         for step in self.spec.steps:
-            if self.options is not None and step.id in self.options.maps:
+            if step.id in self._queues:
+                jobs |= self._build_queue(step)
+            elif self.options is not None and step.id in self.options.maps:
                 jobs[step.id + ITEMS_SUFFIX] = self._build_divider(step)
                 jobs[step.id + BATCH_SUFFIX] = self._build_batches(step)
-                jobs[step.id] = self._build_gatherer(step)
+                jobs[step.id] = self._build_gatherer(step, BATCH_SUFFIX)
             else:
                 jobs[step.id] = self._build_step_job(step, list_labels([step]), self._build_setup([step]))
         return jobs
+
+    def build_list(self, plan: Plan) -> dict[str, Job]:
+        """Return the jobs of a run that starts with the list of its only step."""
+        [step] = self.spec.steps
+        pilots = self._build_pilots(step, plan, str(count_lanes(plan)))
+        return {step.id: self._build_dispatcher(step), step.id + BATCH_SUFFIX: pilots}
+
+    def _build_queue(self, step: StepSpec) -> dict[str, Job]:
+        """A dispatcher has no condition. It skips itself unless the job that it needs has `lanes`."""
+        lister = self._build_divider(step)
+        lister["outputs"] = _forward_outputs("state", "error", "returns", "total", LANES_OUTPUT)
+        dispatcher = self._build_dispatcher(step)
+        dispatcher["name"] += " (dispatcher)"
+        dispatcher["needs"] = [step.id + ITEMS_SUFFIX]
+        dispatcher["if"] = "!cancelled()"
+        lanes = f"needs.{step.id}{ITEMS_SUFFIX}.outputs.{LANES_OUTPUT}"
+        pilots = self._build_pilots(step, _estimate_plan(step, self._queues[step.id]), _wrap(lanes))
+        pilots["needs"] = [step.id + ITEMS_SUFFIX, *pilots.get("needs", ())]
+        pilots["if"] = f"!cancelled() && {lanes} > 0"
+        return {
+            step.id + ITEMS_SUFFIX: lister,
+            step.id + DISPATCH_SUFFIX: dispatcher,
+            step.id + BATCH_SUFFIX: pilots,
+            step.id: self._build_gatherer(step, DISPATCH_SUFFIX),
+        }
+
+    def _build_dispatcher(self, step: StepSpec) -> Job:
+        return {
+            "name": sanitize_name(step.name or step.id),
+            "runs-on": [ANY_PEER, STATE_LABEL, COMMAND_LABEL, DISPATCHER_LABEL],
+            "timeout-minutes": JOB_TIMEOUT_MINUTES,
+            **({"continue-on-error": True} if step.tolerated else {}),
+            "steps": [DISPATCHER_STEP],
+        }
+
+    def _build_pilots(self, step: StepSpec, plan: Plan, lanes: str) -> Job:
+        job = self._build_step_job(step, [*list_labels([step]), PILOT_LABEL], self._build_setup())
+        job["name"] += f" (pilot {_wrap('matrix.pilot')})"
+        job["continue-on-error"] = True
+        job["strategy"] = build_strategy(plan, plan.total, self._queues[step.id], self.pilots_max)
+        job["outputs"] = _forward_outputs("problem")
+        last = job["steps"][-1]
+        del last["run"]
+        last["uses"] = f"{PILOT_ACTION}@v1"
+        last["with"] = {JOBS_INPUT: lanes, EXECUTOR_INPUT: EXECUTOR_MODULE}
+        last["env"][ROLE_VARIABLE] = "pilot"
+        return job
 
     def _build_divider(self, step: StepSpec) -> Job:
         job = self._build_step_job(step, _list_requested_labels([step]), self._build_setup())
@@ -88,9 +157,9 @@ class JobBuilder:
         job["steps"][-1]["env"] |= {ROLE_VARIABLE: "batch", BATCH_VARIABLE: _wrap("matrix.batch")}
         return job
 
-    def _build_gatherer(self, step: StepSpec) -> Job:
+    def _build_gatherer(self, step: StepSpec, awaited_suffix: str) -> Job:
         job = self._build_step_job(step, (), [])
-        job["needs"] = [step.id + ITEMS_SUFFIX, step.id + BATCH_SUFFIX]
+        job["needs"] = [step.id + ITEMS_SUFFIX, step.id + awaited_suffix]
         job["if"] = f"!cancelled() && needs.{step.id}{ITEMS_SUFFIX}.result != 'skipped'"
         job["outputs"] |= _forward_outputs("progress")
         job["steps"][-1]["env"][ROLE_VARIABLE] = "gather"
@@ -115,6 +184,9 @@ class JobBuilder:
             labels = [*labels, STATE_LABEL]
             setup = [*setup, PREPARE_ENGINE]
             outputs |= _forward_outputs("artifact", "returns")
+        if self.options is not None and self.options.queue is not None:
+            labels = [*labels, COMMAND_LABEL, *self.labels]
+            outputs |= _forward_outputs("warnings")
         return {
             "name": sanitize_name(name),
             "runs-on": [ANY_PEER, *labels] if labels else ANY_PEER,
@@ -139,6 +211,14 @@ class JobBuilder:
             path = _wrap("runner.temp") + f"/{NAMED_STATE_DIR}/{name}/{FILES_DIR}"
             steps.append({"uses": f"{STATE_ACTION}@v1", "with": {"path": path, "name": name}})
         return steps
+
+
+def _estimate_plan(step: StepSpec, fleet: Fleet) -> Plan:
+    """Return a plan with the most items that the map may turn out to have."""
+    items, max_parallel = step.config["items"], step.config.get("max_parallel")
+    total = max(1, len(items)) if isinstance(items, list) else ITEMS_MAX
+    jobs = max_parallel if isinstance(max_parallel, int) else 0
+    return build_plan(get_child(step), total, jobs, fleet, is_at_most_once=False)
 
 
 def _wrap(expression: str) -> str:

@@ -2,10 +2,12 @@
 
 import os
 import re
+import sys
 import time
 from collections.abc import Callable, Sequence
-from math import prod
-from typing import Any
+from dataclasses import replace
+from math import inf, prod
+from typing import Any, cast
 
 from coterie.engine.distributed import packages
 from coterie.engine.distributed.division import PARALLEL_MAX
@@ -20,6 +22,7 @@ from coterie.engine.executor.state import ExecutionObserver
 from coterie.engine.functions.archives import store_files
 from coterie.engine.functions.file import OUTBOX_VARIABLE
 from coterie.engine.functions.messages import encode_json_bytes
+from coterie.engine.functions.result_formats import FORMAT_VARIABLE, ResultFormat
 from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.model import StepSpec, WorkflowSpec
@@ -40,7 +43,7 @@ async def run_step(
             host.set_executor("map", map_executor(host))
         await engine.submissions.run(record, host, prepare)
         report = _build_step_report(engine, work)
-    return report  # noqa: RET504 - mypy assumes that the engine can suppress an exception
+    return _add_warnings(report, engine)
 
 
 async def run_workflow(work: JobAssignment) -> StepReport:
@@ -51,12 +54,16 @@ async def run_workflow(work: JobAssignment) -> StepReport:
         result = await engine.perform(record)
         returned = encode_json_bytes({step: result.results.get(step) for step in steps})
     if not result.ok:
-        return StepReport("failed", error=result.reason)
+        return _add_warnings(StepReport("failed", error=result.reason), engine)
     outputs = serialize_outputs(result.outputs)
     if steps:
         store_result(RETURNED_ARTIFACT, returned)
     store_files(work.outbox, set(re.findall(r"([0-9a-f]{32})/", outputs + returned.decode())))
-    return StepReport("completed", result=outputs)
+    return _add_warnings(StepReport("completed", result=outputs), engine)
+
+
+def _add_warnings(report: StepReport, engine: WorkflowEngine) -> StepReport:
+    return replace(report, warnings=cast("StepPrinter", engine.core.output).warnings)
 
 
 def _prepare_engine(
@@ -92,8 +99,10 @@ def _build_settings(work: JobAssignment, part: WorkflowSpec) -> EngineSettings:
         env[OUTBOX_VARIABLE] = str(work.outbox)
         if work.options.requirements:
             python, env = packages.activate(env)
+    if work.queue is not None:
+        env[FORMAT_VARIABLE] = str(ResultFormat.EXACT if work.queue.has_exact_results else ResultFormat.TABLES)
     parallel = min(PARALLEL_MAX, max(part.max_parallel, *map(_count_requested_processes, part.steps)))
-    return EngineSettings(
+    settings = EngineSettings(
         max_concurrent_tasks=parallel if work.role == "batch" else max(2, cpu_count, parallel),
         resources=resources,
         isolate_functions=True,
@@ -102,6 +111,9 @@ def _build_settings(work: JobAssignment, part: WorkflowSpec) -> EngineSettings:
         state_root=work.temporary / NAMED_STATE_DIR,
         refuses_state=not any(step.state for step in part.steps),
     )
+    if work.role == "pilot":  # the pilot limits its lanes, and a worker keeps its model while its slot is taken
+        return replace(settings, max_concurrent_tasks=sys.maxsize, worker_idle_s=inf)
+    return settings
 
 
 def _count_requested_processes(step: StepSpec) -> int:

@@ -12,11 +12,13 @@ from typing import Any, Final, cast
 
 from coterie.engine.distributed.division import MapLimits
 from coterie.engine.functions import binding
+from coterie.engine.functions.objects import STORED, read_stored
 from coterie.engine.functions.values import contains_markers
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_bytes
 from coterie.engine.templates import find_condition_references, find_template_references
 from coterie.formats.generated_steps import RUN_MODULE
+from coterie.formats.lists.pilots import Fleet
 from coterie.formats.nested_steps import iter_all_steps
 from coterie_protocols.errors import UserError
 
@@ -29,12 +31,16 @@ Older peers reject it, because they would pass the wrong arguments.
 """
 
 SCHEMA_WITH_OPTIONS: Final = "coterie.spread/3"
+SCHEMA_WITH_QUEUE: Final = "coterie.spread/4"
+"""Its `workflow` can be a reference to an artifact."""
 
 WORKFLOW_JOB_ID: Final = "workflow"
 """The ID of the job that runs an entire workflow on one peer."""
 
 ROLE_VARIABLE: Final = "COTERIE_MAP_ROLE"
 BATCH_VARIABLE: Final = "COTERIE_MAP_BATCH"
+EVENT_VARIABLE: Final = "COTERIE_EVENT_PATH"
+"""Takes the place of GITHUB_EVENT_PATH in a step that has no script."""
 NAMED_STATE_DIR: Final = "coterie-named-state"
 STEP_VARIABLE: Final = "COTERIE_STEP"
 """The environment variable that names the step for a job to run. If unset, the job runs the whole workflow."""
@@ -49,12 +55,23 @@ OUTPUT_NAMES: Final = ("state", "arm", "result", "value", "error")
 - `error`: the failure message.
 
 With `RunOptions`, `artifact` names the artifact that has a large result instead, and the first job has `returns`.
+With `QueueOptions`, `warnings` has a line for each warning that the caller gets.
 """
 
 MACHINE_RESOURCES: Final = frozenset({"cpu", "memory", "disk", "gpu"})
 """Resources that describe a machine's capacity. All other resources are user-defined."""
 
 COMMAND: Final = f"{RUN_MODULE} coterie.engine.remote_step"
+
+
+@dataclass(frozen=True, slots=True)
+class QueueOptions:
+    """What the jobs of release 0.7 get in addition. `maps` has those that run from a queue."""
+
+    maps: Mapping[str, Fleet] = field(default_factory=dict[str, Fleet])
+    is_at_most_once: bool = False
+    has_exact_results: bool = False
+    """Whether only the caller reads the results, as with `Client.map`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,14 +86,18 @@ class RunOptions:
     returned_steps: Sequence[str] = ()
     returns: str = ""
     maps: Mapping[str, MapLimits] = field(default_factory=dict[str, MapLimits])
+    queue: QueueOptions | None = None
 
 
 def build_payload(spec: WorkflowSpec, inputs: Mapping[str, Json], options: RunOptions | None) -> dict[str, Json]:
     """Build the event payload of a run."""
     workflow = json.loads(spec_to_bytes(spec))
     document = {"workflow": workflow, "inputs": dict(inputs)}
+    if options is not None and options.queue is not None:
+        return {KEY: {"schema": SCHEMA_WITH_QUEUE, **document, "options": asdict(options)}}
     if options is not None:
-        return {KEY: {"schema": SCHEMA_WITH_OPTIONS, **document, "options": asdict(options)}}
+        known = {name: value for name, value in asdict(options).items() if name != "queue"}
+        return {KEY: {"schema": SCHEMA_WITH_OPTIONS, **document, "options": known}}
     for step in iter_all_steps(workflow["steps"]):  # older releases reject these keys, and no job reads them
         step.pop("runs_on", None)
         step.pop("batch_size", None)
@@ -91,16 +112,24 @@ def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json], RunOptio
             "the event of this run does not contain an engine workflow", "start the run with `coterie submit`"
         )
     document = cast("dict[str, Any]", payload)
-    if document.get("schema") not in (SCHEMA, SCHEMA_WITH_VALUES, SCHEMA_WITH_OPTIONS):
+    if document.get("schema") not in (SCHEMA, SCHEMA_WITH_VALUES, SCHEMA_WITH_OPTIONS, SCHEMA_WITH_QUEUE):
         raise UserError(
-            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA_WITH_OPTIONS}",
+            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA_WITH_QUEUE}",
             "upgrade all peers to the same version of coterie",
         )
-    options = None
-    if "options" in document:
-        maps = {step: MapLimits(**limits) for step, limits in document["options"]["maps"].items()}
-        options = RunOptions(**document["options"] | {"maps": maps})
-    return spec_from_json(document["workflow"]), dict(document["inputs"]), options
+    options = _read_options(document["options"]) if "options" in document else None
+    workflow = document["workflow"]
+    if STORED in workflow:
+        workflow = json.loads(read_stored(*workflow[STORED]))
+    return spec_from_json(workflow), dict(document["inputs"]), options
+
+
+def _read_options(document: dict[str, Any]) -> RunOptions:
+    maps = {step: MapLimits(**limits) for step, limits in document["maps"].items()}
+    queue = document.get("queue")
+    if queue is not None:
+        queue = QueueOptions(**queue | {"maps": {step: Fleet(**fleet) for step, fleet in queue["maps"].items()}})
+    return RunOptions(**document | {"maps": maps, "queue": queue})
 
 
 def read_json(path: Path) -> object:

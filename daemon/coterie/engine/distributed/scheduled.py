@@ -13,7 +13,10 @@ from coterie.engine.distributed.document import (
     plan_distribution,
 )
 from coterie.engine.distributed.job_builder import ANY_PEER
+from coterie.engine.distributed.payload import EVENT_VARIABLE
 from coterie.engine.model import Json, WorkflowSpec
+from coterie_protocols.names import DISPATCHER_LABEL, PILOT_LABEL
+from coterie_protocols.resources import parse_resource_label
 
 HEREDOC_DELIMITER: Final = "END_OF_WORKFLOW"
 _SCRIPT: Final = f"""\
@@ -60,6 +63,12 @@ def build_scheduled_workflow(
     for job in document["jobs"].values():
         own_labels = () if job["runs-on"] == ANY_PEER else job["runs-on"]
         job["runs-on"] = list(dict.fromkeys((ANY_PEER, *labels, *own_labels)))
+        if DISPATCHER_LABEL in own_labels:
+            job["runs-on"] = [label for label in job["runs-on"] if not parse_resource_label(label)]
+            continue
+        if PILOT_LABEL in own_labels:  # their last step has no script that could write the workflow
+            job["steps"].insert(-1, {"name": "Write the workflow", "run": ":"})
+            job["steps"][-1]["env"] |= {**env, EVENT_VARIABLE: "${{ runner.temp }}/workflow.json"}
         for step in job["steps"]:
             if "run" in step:
                 step["run"] = _SCRIPT % (_build_interpreter_check(python), payload, step["run"])

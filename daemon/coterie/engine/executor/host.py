@@ -1,5 +1,6 @@
 """Runs step attempts: provides executors with their services and reports each attempt's result."""
 
+import json
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
@@ -35,6 +36,7 @@ from coterie.engine.log import log
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.executor import Chosen, Expand, OnLoaded, Resources, StepCall, StepExecutor
 from coterie.engine.steps.factory import StepExecutorFactory
+from coterie.formats.lists.host_names import find_host
 from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
 CONFIGS_MAX: Final = 1024
@@ -83,12 +85,12 @@ class ExecutionHost:
         """Run one attempt. If it raises, classify the error and schedule a retry if the step's policy allows one."""
         is_paced_in_worker = self._is_paced_in_worker(live, running.spec)
         if not is_paced_in_worker:
-            await live.pacer.wait(running.spec)
+            await live.pacer.wait(running.spec, _find_host(live, running))
         limit = TimeLimits(live, running)
         on_loaded = None
         if is_paced_in_worker:
             limit.postpone(IMPORT_S_MAX)
-            on_loaded = partial(_wait_for_turn, live, running.spec, limit)
+            on_loaded = partial(_wait_for_turn, live, running, limit)
         heartbeat = limit.heartbeat if limit.has_timeout else running.heartbeat
         context = self._build_context(live, running.position, running.spec, running.attempt, running.retries, heartbeat)
         CONTEXT.set(context)
@@ -216,7 +218,7 @@ class ExecutionHost:
 
     def _is_paced_in_worker(self, live: ExecutionState, step: StepSpec) -> bool:
         """Calls that took their turns before their workers had started would all begin at once."""
-        is_paced = bool(step.rate) or live.pacer.is_batch
+        is_paced = bool(step.rate or step.host_rate) or live.pacer.is_batch
         return (
             is_paced and self.core.settings.isolate_functions and step.type == "process" and "function" in step.config
         )
@@ -261,17 +263,7 @@ class ExecutionHost:
         on_loaded: OnLoaded | None = None,
     ) -> Any:
         executor = self.get_executor(step.type)
-        call = StepCall(
-            step=step,
-            config=self._get_config(step, context, results),
-            results=results if step.type == "process" else _to_json_results(results),
-            context=context,
-            attempt=attempt,
-            idempotency_key=context.idempotency_key,
-            log=partial(self.core.output.line, live.record, step.id, attempt),
-            progress=context.progress,
-            on_loaded=on_loaded,
-        )
+        call = self._build_call(live, step, context, results, attempt, on_loaded)
         try:
             return await executor.execute(call)
         except Exception:
@@ -285,6 +277,44 @@ class ExecutionHost:
             if interruption is not None:
                 raise interruption from None
             raise convert_to_exception(error) from error
+
+    def build_first_call(self, live: ExecutionState, position: int) -> StepCall[Any]:
+        """Return the call of a step's first attempt without making it. Raise StepFailed."""
+        step = live.steps.spec(position)
+        context = self._build_context(live, position, step, 1, 0)
+        return self._build_call(live, step, context, self._get_dependency_results(live, position), 1, None)
+
+    def _build_call(
+        self,
+        live: ExecutionState,
+        step: StepSpec,
+        context: ExecutionContext,
+        results: Mapping[str, Json],
+        attempt: int,
+        on_loaded: OnLoaded | None,
+    ) -> StepCall[Any]:
+        return StepCall(
+            step=step,
+            config=self._get_shared_config(live, step, context, results),
+            results=results if step.type == "process" else _to_json_results(results),
+            context=context,
+            attempt=attempt,
+            idempotency_key=context.idempotency_key,
+            log=partial(self.core.output.line, live.record, step.id, attempt),
+            progress=context.progress,
+            on_loaded=on_loaded,
+        )
+
+    def _get_shared_config(
+        self, live: ExecutionState, step: StepSpec, context: ExecutionContext, results: Mapping[str, Json]
+    ) -> Any:
+        """The items of a map get one object, so that a large argument is checked once, and sent once to each worker."""
+        if id(step.config) in live.item_configs:
+            return live.item_configs[id(step.config)][1]
+        config = self._get_config(step, context, results)
+        if context.index is not None and step.type == "process" and templates.is_fixed(step.config):
+            live.item_configs[id(step.config)] = step.config, config
+        return config
 
     def _get_config(self, step: StepSpec, context: ExecutionContext, results: Mapping[str, Json]) -> Any:
         """Return the step's validated configuration. Configurations without templates are cached across steps."""
@@ -301,7 +331,7 @@ class ExecutionHost:
     def _build_failed_result(self, live: ExecutionState, running: RunningStep, error: Exception) -> AttemptResult:
         failure = self.core.classify(error)
         if failure.retry_after_s:
-            live.pacer.pause(running.spec, failure.retry_after_s)
+            live.pacer.pause(running.spec, failure.retry_after_s, _find_host(live, running))
         if failure.type_name != ExitFailed.__name__:  # the program's output is already in the log
             for line in failure.detail.splitlines():
                 self.core.output.line(live.record, running.spec.id, running.attempt, line)
@@ -361,9 +391,16 @@ class ExecutionHost:
         return self.core.threads
 
 
-async def _wait_for_turn(live: ExecutionState, step: StepSpec, limit: TimeLimits) -> None:
+def _find_host(live: ExecutionState, running: RunningStep) -> str:
+    if not running.spec.host_rate:
+        return ""
+    item, index = live.steps.item(running.position)
+    return find_host(json.dumps(dict(running.spec.config) if index is None else item, ensure_ascii=False, default=str))
+
+
+async def _wait_for_turn(live: ExecutionState, running: RunningStep, limit: TimeLimits) -> None:
     limit.postpone(float("inf"))
-    await live.pacer.wait(step)
+    await live.pacer.wait(running.spec, _find_host(live, running))
     limit.restart()
 
 

@@ -1,7 +1,9 @@
-"""Delays the attempts of steps that have a `rate`, and those that a server has asked to wait."""
+"""Delays the attempts of steps that have a `rate` or a `host_rate`, and those that a server has asked to wait."""
 
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 
 import anyio
@@ -31,28 +33,42 @@ class Pacer:
     _lanes: dict[str, _Lane] = field(default_factory=dict[str, _Lane])
     _paused_until_s: float = -inf
 
-    async def wait(self, step: StepSpec) -> None:
+    async def wait(self, step: StepSpec, host: str = "") -> None:
         """Return when an attempt of the step may start."""
-        if step.rate:
-            lane = self._find_lane(step)
-            async with lane.lock:
-                await _sleep_until(lambda: max(lane.next_start_s, self._paused_until_s))
-                lane.next_start_s = anyio.current_time() + self.sharers / step.rate
-        elif self._paused_until_s > -inf:
-            await _sleep_until(lambda: self._paused_until_s)
+        rates = self._list_rates(step, host)
+        if not rates:
+            if self._paused_until_s > -inf:
+                await _sleep_until(lambda: self._paused_until_s)
+            return
+        async with AsyncExitStack() as turns:
+            for lane, _ in rates:
+                await turns.enter_async_context(lane.lock)
+                await _sleep_until(partial(self._find_start_s, lane))
+            for lane, rate in rates:
+                lane.next_start_s = anyio.current_time() + self.sharers / rate
 
-    def pause(self, step: StepSpec, seconds: float) -> None:
+    def _find_start_s(self, lane: _Lane) -> float:
+        return max(lane.next_start_s, self._paused_until_s)
+
+    def pause(self, step: StepSpec, seconds: float, host: str = "") -> None:
         until_s = anyio.current_time() + seconds
         if self.is_batch:
             self._paused_until_s = max(self._paused_until_s, until_s)
-        elif step.rate:
-            lane = self._find_lane(step)
-            lane.next_start_s = max(lane.next_start_s, until_s)
+        else:
+            for lane, _ in self._list_rates(step, host)[:1]:
+                lane.next_start_s = max(lane.next_start_s, until_s)
 
-    def _find_lane(self, step: StepSpec) -> _Lane:
+    def _list_rates(self, step: StepSpec, host: str) -> list[tuple[_Lane, float]]:
+        """The host's comes first, so that an attempt that waits for it does not hold up those of other hosts."""
+        if not step.rate and not step.host_rate:
+            return []
         key = str(step.config.get("function") or (step.id.partition("[")[0], step.type))
+        rates = {f"{key} {host}": step.host_rate, key: step.rate}
+        return [(self._find_lane(name, rate), rate) for name, rate in rates.items() if rate]
+
+    def _find_lane(self, key: str, rate: float) -> _Lane:
         if key not in self._lanes:
-            self._lanes[key] = _Lane(anyio.current_time() + self.first_turn / step.rate)
+            self._lanes[key] = _Lane(anyio.current_time() + self.first_turn / rate)
         return self._lanes[key]
 
 

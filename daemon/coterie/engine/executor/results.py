@@ -63,21 +63,26 @@ class ResultStore:
             return None
         if self._mode == "objects" and _is_large(value):
             return to_json(self.local_objects.hold(value))
+        data = self.serialize(value)
+        if self._mode == "objects":
+            return data
+        self._unsaved[position] = data
+        if type(value) in _IMMUTABLE_TYPES:
+            self._add_to_cache(position, value, len(data))
+        return data
+
+    def serialize(self, value: Any) -> bytes:
+        """Return the JSON of a result. Raise ConfigurationFailure if it has none, or is too large."""
         try:
             data = to_json(self.encode(value), inf_nan_mode="constants")
         except PydanticSerializationError as error:
             raise ConfigurationFailure(f"the result cannot be stored: {error}", detail="") from None
-        if self._mode == "objects":
-            return data
         if not self.fits(len(data)):
             raise ConfigurationFailure(
                 f"the result is {len(data)} bytes of JSON; the limit is {self._bytes_max} (result_bytes_max): "
                 "write it to a file and return the file name",
                 detail="",
             )
-        self._unsaved[position] = data
-        if type(value) in _IMMUTABLE_TYPES:
-            self._add_to_cache(position, value, len(data))
         return data
 
     def encode(self, value: Any) -> Json:

@@ -143,6 +143,7 @@ class ExecutionState:
         running: Running attempts by position.
         started_ms: Start time of the execution's first attempt.
         first_attempt_ms: Start time of the first attempt of each step that has a total timeout.
+        item_configs: The configurations of maps' items that have no templates, before and after validation, by `id`.
         notes: Journal notes to write in the next transaction.
     """
 
@@ -170,6 +171,7 @@ class ExecutionState:
         # None forces the first iteration to commit, which makes the submission durable.
         self.committed_state: RunState | None = None
         self.notes: list[JournalNote] = []
+        self.item_configs: dict[int, tuple[Mapping[str, Json], Any]] = {}
 
     @property
     def state(self) -> RunState:

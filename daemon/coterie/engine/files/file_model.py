@@ -87,7 +87,8 @@ class ChildFile(WorkFile):
     key: str = Field(default="", description="Steps with the same key run one at a time.")
     continue_on_error: StrictBool = Field(default=False, description="Treat a failure of this step as completed.")
     rate: Rate | None = Field(default=None, description="Maximum rate of starts, including retries: 10/s, 30/m.")
-    batch_size: StrictInt = Field(default=0, ge=0, description="Items per job of a distributed map. 0 is automatic.")
+    host_rate: Rate | None = Field(default=None, description="Maximum rate of starts for the host of a map's item.")
+    batch_size: StrictInt = Field(default=0, ge=0, description="Most items that a worker takes at a time, or 0.")
     runs_on: str | list[str] = Field(default_factory=list[str], description="Machine labels, in a distributed run.")
 
 

@@ -112,6 +112,7 @@ def _get_child_fields(file: ChildFile, config: Mapping[str, Json]) -> dict[str, 
         "key": file.key,
         "tolerated": file.continue_on_error,
         "rate": file.rate or 0.0,
+        "host_rate": file.host_rate or 0.0,
         "batch_size": file.batch_size,
         "runs_on": (file.runs_on,) if isinstance(file.runs_on, str) else tuple(file.runs_on),
     }

@@ -7,6 +7,7 @@ import inspect
 import re
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from inspect import Parameter, Signature
 from typing import Any, Final, cast
@@ -30,6 +31,11 @@ class _NoItem:
 
 
 NO_ITEM: Final = _NoItem()
+
+
+@dataclass(frozen=True, slots=True)
+class _Resolved:
+    value: Any
 
 
 class Parameters:
@@ -201,6 +207,8 @@ def resolve(value: Any, lookup: Lookup, item: Any = NO_ITEM) -> Any:
     {"$python:item": 0} is that item's first element. {"$value": mapping} escapes a mapping whose keys start with "$".
     Non-JSON values are encoded as described in values.py. Raise ConfigurationFailure if a reference cannot be resolved.
     """
+    if isinstance(value, _Resolved):
+        return value.value
     if isinstance(value, list | tuple):
         return [resolve(entry, lookup, item) for entry in cast("Sequence[Any]", value)]
     if not isinstance(value, dict):
@@ -219,6 +227,17 @@ def resolve(value: Any, lookup: Lookup, item: Any = NO_ITEM) -> Any:
             return decode_value(mapping, lambda entry: resolve(entry, lookup, item))
         case _:
             return {key: resolve(entry, lookup, item) for key, entry in mapping.items()}
+
+
+def resolve_shared(value: Any, lookup: Lookup) -> Any:
+    """Return a replacement for an argument that `resolve` does not decode again, unless it refers to the item."""
+    return value if _refers_to_item(value) else _Resolved(resolve(value, lookup))
+
+
+def _refers_to_item(value: Any) -> bool:
+    if isinstance(value, dict):
+        return "$item" in value or PART_OF_ITEM in value or any(map(_refers_to_item, value.values()))
+    return isinstance(value, list) and any(map(_refers_to_item, value))
 
 
 def _require_item(item: Any) -> Any:

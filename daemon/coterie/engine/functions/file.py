@@ -7,6 +7,7 @@ on the standard library.
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -16,6 +17,8 @@ from coterie.engine.error_classes import ConfigurationFailure
 
 OUTBOX_VARIABLE: Final = "COTERIE_ENGINE_OUTBOX"
 """Names the directory for the job's files. It has the name of their artifact."""
+INDEX_PLACEHOLDER: Final = "{index}"
+"""In that variable, it stands for the index of the item, if each has its own directory."""
 REFERENCE_KEY: Final = "$coterie:file"
 CHECKED_PATHS_MAX: Final = 4096
 
@@ -41,6 +44,8 @@ class File(os.PathLike[str]):
         self._path: Path | None = Path(path if context is None else os.path.abspath(path))
         if context is not None and OUTBOX_VARIABLE not in os.environ:
             _require_own_path(context, self._path)
+        elif context is not None and INDEX_PLACEHOLDER in os.environ[OUTBOX_VARIABLE]:
+            _require_own_path_in_pilot(self._path)
         self._extract: Callable[[str, str], Path] = _extract_in_job
 
     @property
@@ -88,6 +93,25 @@ def _require_own_path(context: ExecutionContext, path: Path) -> None:
         raise ConfigurationFailure(f"{problem}: give each item its own path, as with tempfile.mkdtemp()", detail="")
 
 
+def _require_own_path_in_pilot(path: Path) -> None:
+    """One worker's items run in turn, but another worker could change the file before it is copied.
+
+    The link that claims a path leads to its worker in /proc, so it is broken once that has ended.
+    """
+    import hashlib
+
+    claim = _locate_outbox().with_name(f".path-{hashlib.sha256(os.fsencode(path)).hexdigest()}")
+    worker = Path(f"/proc/{os.getpid()}")
+    claim.parent.mkdir(exist_ok=True)
+    if claim.is_symlink() and not claim.exists():
+        claim.unlink(missing_ok=True)
+    with suppress(FileExistsError):
+        claim.symlink_to(worker)
+    if claim.readlink() != worker:
+        problem = f"an item in another worker also returns {path}"
+        raise ConfigurationFailure(f"{problem}: give each item its own path, as with tempfile.mkdtemp()", detail="")
+
+
 @lru_cache(maxsize=CHECKED_PATHS_MAX)
 def _get_owners(execution: str, path: Path) -> dict[str, str]:
     """Return the first item of each map that has used a path."""
@@ -110,10 +134,14 @@ def file_to_json(file: File) -> object:
     return {REFERENCE_KEY: list(file._reference)} if file._reference else str(file)
 
 
+def _locate_outbox() -> Path:
+    return Path(os.environ[OUTBOX_VARIABLE].replace(INDEX_PLACEHOLDER, os.environ.get("COTERIE_ITEM_INDEX", "")))
+
+
 def _copy_to_outbox(path: Path) -> Reference:
     import shutil
 
-    outbox = Path(os.environ[OUTBOX_VARIABLE])
+    outbox = _locate_outbox()
     if outbox.resolve().is_relative_to(path.resolve()):
         raise ValueError(f"{path} contains the job's own files; return a subdirectory")
     member = f"{os.urandom(16).hex()}/{Path(os.path.abspath(path)).name}"
@@ -136,7 +164,7 @@ def _copy_to_outbox(path: Path) -> Reference:
 def _extract_in_job(artifact: str, member: str) -> Path:
     from coterie.engine.functions.archives import open_job_archives
 
-    outbox = Path(os.environ[OUTBOX_VARIABLE])
+    outbox = _locate_outbox()
     if artifact == outbox.name:
         return outbox / member
     return open_job_archives(Path(os.environ["RUNNER_TEMP"])).extract(artifact, member)

@@ -19,6 +19,8 @@ Function = Callable[..., Any]
 SOURCE_SUBDIRS: Final = ("", "src")
 """The directories of a source tree that are searched for modules."""
 
+PACKAGE_DIR_NAMES: Final = frozenset({"site-packages", "dist-packages"})
+
 FINGERPRINTS_MAX: Final = 4096
 
 _IMPORTING_MODULE: Final[ContextVar[str]] = ContextVar("coterie_imported", default="")
@@ -50,7 +52,7 @@ def get_import_path(function: Function, source_root: Path | None = None) -> str:
     owner = getattr(function, "__self__", None)
     if owner is not None and not isinstance(owner, type | ModuleType):
         raise _build_not_importable_error(name, "it is a bound method")
-    attribute = _resolve_qualname(sys.modules.get(module), qualname)
+    attribute = find_by_name(sys.modules.get(module), qualname)
     if not callable(attribute) or unwrap_task(attribute) != function:
         raise _build_not_importable_error(name, "its name refers to a different object in its module")
     return f"{_get_main_module_name(source_root) if module == '__main__' else module}:{qualname}"
@@ -65,17 +67,25 @@ def _build_not_importable_error(name: str, reason: str) -> UserError:
 
 def _get_main_module_name(source_root: Path | None) -> str:
     """Return the importable module name of the main script."""
+    if is_interactive():
+        raise UserError(
+            "functions defined in an interactive session cannot be run in another process",
+            "move them to a file and import it, or use Client.map or placement='job'",
+        )
     main = sys.modules["__main__"]
     spec = getattr(main, "__spec__", None)
     if spec is not None:  # python -m package.module
         return str(spec.name).removesuffix(".__main__")
-    file = getattr(main, "__file__", None)
-    if file is None:
-        raise UserError(
-            "functions defined in an interactive session cannot be run in another process",
-            "move them to a file and import it",
-        )
-    return _derive_module_name(file, None if source_root is None else source_root.resolve())
+    return _derive_module_name(str(main.__file__), None if source_root is None else source_root.resolve())
+
+
+def is_interactive() -> bool:
+    """Return whether no file has the code of `__main__`, as in a notebook, at a prompt or with `python -c`."""
+    main = sys.modules["__main__"]
+    spec = getattr(main, "__spec__", None)
+    if spec is not None:
+        return bool(spec.name == "_pyrepl.__main__")
+    return getattr(main, "__file__", "<stdin>") == "<stdin>"
 
 
 @lru_cache(maxsize=1)
@@ -104,7 +114,10 @@ def find_script_name() -> str | None:
 
 def get_module_name(function: Function) -> str:
     """Return the importable name of the function's module: `etl` rather than `__main__` when running etl.py."""
-    module = str(function.__module__)
+    return get_importable_name(str(getattr(function, "__module__", None)))
+
+
+def get_importable_name(module: str) -> str:
     return (find_script_name() or module) if module == "__main__" else module
 
 
@@ -146,7 +159,7 @@ def load_function(path: str, source_dir: Path | None = None) -> Function:
         raise ConfigurationFailure(
             f"cannot find module {error.name}{location} (for function {path})", detail=""
         ) from None
-    attribute = _resolve_qualname(module, qualname)
+    attribute = find_by_name(module, qualname)
     if attribute is None:
         raise ConfigurationFailure(
             f"module {module_name} has no function {qualname}{_suggest_name(module, qualname)}", detail=""
@@ -164,7 +177,7 @@ def add_source(source_dir: Path) -> None:
         importlib.invalidate_caches()
 
 
-def _resolve_qualname(owner: object, qualname: str) -> object | None:
+def find_by_name(owner: object, qualname: str) -> object | None:
     for name in qualname.split("."):
         owner = getattr(owner, name, None)
         if owner is None:

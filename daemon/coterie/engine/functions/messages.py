@@ -2,6 +2,8 @@
 
 The engine sends one call at a time, plus responses to the worker's queries. The worker sends "ready" once. For each
 call it then sends any number of queries and heartbeats, followed by a result or a failure.
+
+A message without a `callee` uses the previous one. One without a `context` only loads it.
 """
 
 import json
@@ -13,6 +15,8 @@ OVERHEAD_BYTES: Final = 1024 * 1024
 """The space allowed in a message in addition to the result, for error text and names."""
 ERROR_CHARS_MAX: Final = 64 * 1024
 """A worker's cut can divide a secret. It keeps so much of an error that the engine's own cut removes that place."""
+WARNING_PREFIX: Final = "::warning title=Coterie::"
+"""Begins a line of a worker's output that the caller of a distributed run gets as a warning."""
 
 
 def encode_body(message: dict[str, Any]) -> bytes:

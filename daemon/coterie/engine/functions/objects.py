@@ -5,12 +5,14 @@ Worker processes import this module, so it may depend only on the standard libra
 
 import base64
 import json
+import os
 import pickle
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from io import BytesIO
 from itertools import count
-from typing import Any, Final
+from pathlib import Path
+from typing import Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from coterie.engine.error_classes import ConfigurationFailure
@@ -20,13 +22,24 @@ from coterie.engine.functions.readable import to_readable_json
 Json = Any
 PICKLE: Final = "$python:pickle"
 OBJECT: Final = "$python:object"
+STORED: Final = "$python:stored"
+T = TypeVar("T")
 
 
 def pickle_value(value: Any) -> Json:
     """Pickle a value into a JSON document. Raise ConfigurationFailure, naming its type, if that fails."""
+    return build_pickle_document(dump_or_explain(_dump_and_load, value))
+
+
+def _dump_and_load(value: Any) -> bytes:
+    data = pickle.dumps(value, protocol=5)
+    pickle.loads(data)  # otherwise the step would complete with an unreadable result
+    return data
+
+
+def dump_or_explain(dump: Callable[[Any], T], value: Any) -> T:
     try:
-        data = pickle.dumps(value, protocol=5)
-        pickle.loads(data)  # otherwise the step would complete with an unreadable result
+        return dump(value)
     except ConfigurationFailure:
         raise
     except Exception as error:  # noqa: BLE001 - a user-defined __reduce__ may raise anything
@@ -35,20 +48,30 @@ def pickle_value(value: Any) -> Json:
             "or a file path instead",
             detail="",
         ) from None
-    document: dict[str, Json] = {PICKLE: base64.b64encode(data).decode()}
+
+
+def build_pickle_document(data: bytes, stored_at: list[str] | None = None) -> Json:
+    """`stored_at` is the artifact and the member that have the pickle, if the document does not."""
+    document: dict[str, Json] = {PICKLE: stored_at or base64.b64encode(data).decode()}
     if b"__main__" in data and (script := find_script_name()):
         document["main"] = script
     return document
 
 
-def pickle_with_json(value: Any) -> Json:
-    """Pickle a value and, if possible, add a JSON view for readers that must not execute its code."""
-    document = pickle_value(value)
-    with suppress(ConfigurationFailure, UnicodeError):  # Python functions can still use the pickle
-        view = to_readable_json(value)
+def add_json_view(document: Json, value: Any, convert_other: Callable[[Any], Json] = lambda _: None) -> Json:
+    """If possible, add a view to the document of a value, for readers that cannot or must not load that."""
+    with suppress(ConfigurationFailure, UnicodeError):  # Python functions can still use the document
+        view = to_readable_json(value, convert_other)
         json.dumps(view, ensure_ascii=False).encode()  # a file name can have a lone surrogate
         document["json"] = view
     return document
+
+
+def read_stored(artifact: str, member: str) -> bytes:
+    """Return what a `ValueStore` has kept. This works only in a job, and raises UserError."""
+    from coterie.engine.functions.archives import open_job_archives
+
+    return open_job_archives(Path(os.environ["RUNNER_TEMP"])).read(artifact, member)
 
 
 class _Unpickler(pickle.Unpickler):
@@ -65,8 +88,12 @@ class _Unpickler(pickle.Unpickler):
 
 def unpickle_value(document: Mapping[str, Json]) -> Any:
     """Restore an object encoded by `pickle_value`. Raise ConfigurationFailure if that fails."""
+    content = document[PICKLE]
+    data = read_stored(*content) if isinstance(content, list) else None
     try:
-        return _Unpickler(base64.b64decode(document[PICKLE]), document.get("main")).load()
+        return _Unpickler(data or base64.b64decode(content), document.get("main")).load()
+    except ModuleNotFoundError as error:
+        raise ConfigurationFailure(f"cannot load a stored value or function: {error}") from error
     except Exception as error:
         raise ConfigurationFailure(
             f"cannot load a stored value ({type(error).__name__}: {error}): its class may have been moved or changed"

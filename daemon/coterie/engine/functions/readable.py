@@ -11,6 +11,8 @@ import enum
 import json
 import pathlib
 import uuid
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from coterie.engine.error_classes import ConfigurationFailure
@@ -19,27 +21,31 @@ from coterie.engine.functions.file import File, file_to_json
 Json = Any
 
 
-def to_readable_json(value: Any) -> Json:
-    """Convert a value to JSON. Raise ConfigurationFailure, naming its type, if that is not possible."""
+def to_readable_json(value: Any, convert_other: Callable[[Any], Json] = lambda _: None) -> Json:
+    """Convert a value to JSON. Raise ConfigurationFailure, naming its type, if that is not possible.
+
+    `convert_other` gets the parts that have no JSON form, and returns None unless it gives them one.
+    """
+    convert = partial(_convert_non_json, convert_other)
     try:
         from pydantic_core import PydanticSerializationError, to_jsonable_python
     except ImportError:
-        return _convert_without_pydantic(value)
+        return _convert_without_pydantic(value, convert)
     try:
-        return to_jsonable_python(value, bytes_mode="base64", inf_nan_mode="constants", fallback=_convert_non_json)
+        return to_jsonable_python(value, bytes_mode="base64", inf_nan_mode="constants", fallback=convert)
     except (PydanticSerializationError, UnicodeError, ValueError, TypeError, RecursionError) as error:
         raise _build_conversion_error(value, error) from None
 
 
-def _convert_without_pydantic(value: Any) -> Json:
+def _convert_without_pydantic(value: Any, convert: Callable[[Any], Any]) -> Json:
     """Convert the most common of the types that pydantic supports."""
     try:
-        return json.loads(json.dumps(value, default=_convert_non_json))
+        return json.loads(json.dumps(value, default=convert))
     except (TypeError, ValueError, RecursionError) as error:
         raise _build_conversion_error(value, error) from None
 
 
-def _convert_non_json(value: Any) -> Any:
+def _convert_non_json(convert_other: Callable[[Any], Json], value: Any) -> Any:
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
     match value:
@@ -53,6 +59,8 @@ def _convert_non_json(value: Any) -> Any:
             return value.value
         case decimal.Decimal() | pathlib.PurePath() | uuid.UUID():
             return str(value)
+        case _ if (converted := convert_other(value)) is not None:
+            return converted
         case _:
             raise TypeError(f"{type(value).__qualname__} is not JSON serializable")
 

@@ -1,7 +1,8 @@
 """Lossless JSON encoding of Python values, for storage and for passing between processes.
 
 JSON values are unchanged. Tuples, sets and other non-JSON containers become single-key objects such as
-{"$python:tuple": [1, 2]}, so that they can still contain references. Everything else is pickled. To display a value
+{"$python:tuple": [1, 2]}, so that they can still contain references. Everything else is pickled, unless
+it is described as data (see `data/`). To display a value
 without executing its code, use `as_json`.
 
 Worker processes import this module, so it may depend only on the standard library.
@@ -12,11 +13,13 @@ import json
 import math
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
+from functools import cache
 from itertools import chain
 from typing import Any, Final
 
 from coterie.engine.error_classes import ConfigurationFailure
-from coterie.engine.functions.objects import OBJECT, get_local_object, pickle_value, unpickle_value
+from coterie.engine.functions.data import Builders
+from coterie.engine.functions.objects import OBJECT, STORED, get_local_object, pickle_value, read_stored, unpickle_value
 from coterie.engine.functions.readable import to_readable_json
 
 Json = Any
@@ -24,6 +27,7 @@ Leaf = Callable[[Any], Json]
 """An encoder for values that are neither JSON nor containers. Raises ConfigurationFailure."""
 
 _MARK: Final = "$python:"
+DATA: Final = "$python:data"
 _BYTES: Final = "$python:bytes"
 _DICT: Final = "$python:dict"
 _CONTAINERS_BY_MARK: Final[Mapping[str, type[Any]]] = {
@@ -125,14 +129,14 @@ def _is_utf8_encodable(text: str) -> bool:
     return True
 
 
-def make_portable(document: Json) -> Json:
+def make_portable(document: Json, leaf: Leaf = pickle_value) -> Json:
     """Replace references to in-process objects with pickles. Raise ConfigurationFailure if that fails."""
     if isinstance(document, dict):
         mapping: dict[str, Json] = document
         if OBJECT in mapping:
-            return pickle_value(get_local_object(mapping[OBJECT]))
-        return {key: make_portable(item) for key, item in mapping.items()}
-    return [make_portable(item) for item in document] if isinstance(document, list) else document
+            return leaf(get_local_object(mapping[OBJECT]))
+        return {key: make_portable(item, leaf) for key, item in mapping.items()}
+    return [make_portable(item, leaf) for item in document] if isinstance(document, list) else document
 
 
 def contains_markers(document: Json) -> bool:
@@ -185,15 +189,34 @@ def decode_value(document: Json, decode_child: Callable[[Json], Any] | None = No
             return get_local_object(mapping[OBJECT])
         case "$python:pickle":
             return unpickle_value(mapping)
+        case "$python:stored":
+            return decode_child(json.loads(read_stored(*mapping[STORED])))
+        case "$python:data":
+            kind, parts = mapping[DATA]
+            return get_builders()[kind](*decode_child(parts))
         case _:
             return {key: decode_child(item) for key, item in mapping.items()}
+
+
+@cache
+def get_builders() -> Builders:
+    """Return those for the kinds of data that need no class of the user."""
+    from coterie.engine.functions.data import arrays, frames, standard  # lazy: most values are JSON
+
+    return {**arrays.BUILDERS, **frames.BUILDERS, **standard.BUILDERS}
 
 
 # --- plain JSON for display, templates and other programs ---
 
 
-def as_json(value: Any) -> Json:
-    """Convert a value or encoded document to plain JSON.
+def _require_view(document: Json) -> Json:
+    if "json" not in document:
+        raise ConfigurationFailure("the value is not JSON: only Python functions can use it", detail="")
+    return document["json"]
+
+
+def as_json(value: Any, convert_object: Callable[[Json], Json] = _require_view) -> Json:
+    """Convert a value or encoded document to plain JSON. `convert_object` gets the documents of pickles and data.
 
     Dates become strings, sets become lists, and models and dataclasses become objects. Raise ConfigurationFailure if
     the value has no JSON representation.
@@ -201,30 +224,32 @@ def as_json(value: Any) -> Json:
     if is_json(value):
         return value
     if isinstance(value, list):
-        return [as_json(item) for item in value]
+        return [as_json(item, convert_object) for item in value]
     if not is_marked(value):
-        return (
-            {key: as_json(item) for key, item in value.items()} if _is_plain_object(value) else to_readable_json(value)
-        )
+        if not _is_plain_object(value):
+            return to_readable_json(value)
+        return {key: as_json(item, convert_object) for key, item in value.items()}
     match next(iter(value)):
         case mark if mark in _CONTAINERS_BY_MARK:
-            return as_json(value[mark])
+            return as_json(value[mark], convert_object)
         case "$python:dict":
-            return {str(as_json(key)): as_json(item) for key, item in value[_DICT]}
+            return {str(as_json(key, _read_view)): as_json(item, convert_object) for key, item in value[_DICT]}
         case "$python:bytes":
             return value[_BYTES]
         case "$python:object":
             return to_readable_json(get_local_object(value[OBJECT]))
-        case _ if "json" in value:
-            return value["json"]
         case _:
-            raise ConfigurationFailure("the value is not JSON: only Python functions can use it", detail="")
+            return convert_object(value)
+
+
+def _read_view(document: Json) -> Json:
+    return document.get("json", document)
 
 
 def to_json_or_document(document: Json) -> Json:
-    """Convert a document to plain JSON, or return it unchanged if that is not possible."""
+    """Convert a document to plain JSON, except for the values in it that have no such form."""
     with suppress(ConfigurationFailure):
-        return as_json(document)
+        return as_json(document, _read_view)
     return document
 
 

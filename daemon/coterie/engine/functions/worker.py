@@ -11,24 +11,28 @@ import socket
 import sys
 import threading
 from collections.abc import AsyncIterator, Callable, Mapping
-from functools import lru_cache
+from contextlib import closing
+from contextvars import copy_context
 from inspect import isawaitable, iscoroutinefunction
 from pathlib import Path
-from typing import Any, Final, NoReturn, cast
+from typing import TYPE_CHECKING, Any, Final, NoReturn, cast
 
 from coterie.engine.context import CONTEXT, ExecutionContext
 from coterie.engine.failures import Classifier, ConfigurationFailure, convert_to_exception
 from coterie.engine.functions import messages
-from coterie.engine.functions.binding import NO_ITEM, bind_arguments, get_parameters, resolve_arguments
+from coterie.engine.functions.binding import NO_ITEM
+from coterie.engine.functions.callee import Callee
 from coterie.engine.functions.iterators import collect_async_items, materialize_iterators
-from coterie.engine.functions.location import load_function
-from coterie.engine.functions.objects import pickle_with_json
-from coterie.engine.functions.values import decode_value, encode_value
+from coterie.engine.functions.result_formats import FORMAT_VARIABLE, ResultFormat, encode_result
+from coterie.engine.functions.values import decode_value
 from coterie.engine.model import Json, StepState
+from coterie.system.wall_clock import unix_ms
+
+if TYPE_CHECKING:
+    import asyncio  # noqa: TID251
 
 CHANNEL: Final = 3
 TERMINATED: Final = 128 + signal.SIGTERM
-FUNCTIONS_MAX: Final = 1024
 _MESSAGE_BYTES_MAX: Final = 2**62  # the engine is trusted and limits its own messages
 
 
@@ -41,8 +45,9 @@ def main() -> None:
     os.set_inheritable(CHANNEL, False)
     channel = WorkerChannel(socket.socket(fileno=CHANNEL))
     channel.send({"ready": os.getpid()})
-    while (call := channel.receive()) is not None:
-        channel.send_body(_handle_call(channel, call))
+    with closing(_Calls(channel)) as calls:
+        while (call := channel.receive()) is not None:
+            channel.send_body(calls.handle(call))
 
 
 def _configure_logging() -> None:
@@ -130,51 +135,80 @@ class RemoteRunReader:
         return cast("Mapping[str, Json]", self._channel.query("plan"))
 
 
-def _handle_call(channel: WorkerChannel, call: dict[str, Any]) -> bytes:
-    """Execute one call and return the encoded response."""
-    os.environ.update(call["env"])
-    try:
-        result = messages.encode_json_bytes(encode_value(_execute_call(channel, call), pickle_with_json))
-        if len(result) > call["bytes_max"]:
-            raise ConfigurationFailure(
-                f"the result is {len(result)} bytes of JSON, over the limit of {call['bytes_max']} "
-                "(result_bytes_max): write it to a file and return the path",
-                detail="",
-            )
-        return b'{"result":' + result + b"}"
-    except BaseException as error:
-        if isinstance(error, SystemExit) and error.code == TERMINATED:
-            raise
-        return _encode_failure(convert_to_exception(error))
-    finally:
-        sys.stdout.flush()
-        sys.stderr.flush()
+class _Calls:
+    """What lasts from one call to the next."""
 
+    def __init__(self, channel: WorkerChannel) -> None:
+        self._channel = channel
+        self._result_format = ResultFormat(os.environ.pop(FORMAT_VARIABLE, ResultFormat.PICKLES))
+        self._callee_message: dict[str, Any] = {}
+        self._callee: Callee | None = None
+        self._runner: asyncio.Runner | None = None
+        """The connections of a module's async client belong to one event loop."""
 
-def _execute_call(channel: WorkerChannel, call: dict[str, Any]) -> Any:
-    function = _load_function_cached(call["function"], call["source_dir"])
-    if call.get("is_load"):
-        return None
-    context = ExecutionContext(
-        **_decode_context_fields(call["context"]), run=RemoteRunReader(channel), progress=channel.send_heartbeat
-    )
-    item = context.item if context.index is not None else NO_ITEM
-    results: dict[str, Any] = decode_value(call["results"])
-    parameters = get_parameters(function)
-    if call["args"] is None and call["kwargs"] is None:
-        args, kwargs = bind_arguments(parameters, results, item)
-    else:
-        args, kwargs = resolve_arguments(parameters, call["args"], call["kwargs"], results.__getitem__, item)
-    token = CONTEXT.set(context)
-    try:
-        return _call(function, args, kwargs)
-    finally:
-        CONTEXT.reset(token)
+    def close(self) -> None:
+        if self._runner is not None:
+            self._runner.close()
 
+    def handle(self, call: dict[str, Any]) -> bytes:
+        """Execute one call and return the encoded response."""
+        os.environ.update(call["env"])
+        try:
+            result = messages.encode_json_bytes(encode_result(self._execute(call), self._result_format))
+            if len(result) > call["bytes_max"]:
+                raise ConfigurationFailure(
+                    f"the result is {len(result)} bytes of JSON, over the limit of {call['bytes_max']} "
+                    "(result_bytes_max): write it to a file and return the path",
+                    detail="",
+                )
+            return b'{"result":' + result + b"}"
+        except BaseException as error:
+            if isinstance(error, SystemExit) and error.code == TERMINATED:
+                raise
+            return _encode_failure(convert_to_exception(error))
+        finally:
+            if not call["keeps_callee"]:
+                self._callee = None
+                self._callee_message = {}
+            sys.stdout.flush()
+            sys.stderr.flush()
 
-@lru_cache(maxsize=FUNCTIONS_MAX)
-def _load_function_cached(path: str, source_dir: str | None) -> Callable[..., Any]:
-    return load_function(path, None if source_dir is None else Path(source_dir))
+    def _execute(self, call: dict[str, Any]) -> Any:
+        if "callee" in call:
+            self._callee = None
+            self._callee_message = call["callee"]
+        if self._callee is None:  # also if loading it has failed before
+            self._callee = Callee(self._callee_message)
+            self._callee_message = {}
+        if "context" not in call:
+            return None
+        channel = self._channel
+        context = ExecutionContext(
+            **_decode_context_fields(call["context"]), run=RemoteRunReader(channel), progress=channel.send_heartbeat
+        )
+        args, kwargs = self._callee.bind(context.item if context.index is not None else NO_ITEM)
+        token = CONTEXT.set(context)
+        try:
+            return self._call(self._callee.function, args, kwargs)
+        finally:
+            CONTEXT.reset(token)
+
+    def _call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        backend = getattr(function, "coterie_backend", "asyncio")
+        if backend == "trio" and iscoroutinefunction(function):
+            import trio
+
+            return trio.run(lambda: _await_result(function(*args, **kwargs)))
+        value = materialize_iterators(function(*args, **kwargs))
+        if not isawaitable(value) and not isinstance(value, AsyncIterator):
+            return value
+        if backend != "asyncio":
+            raise ConfigurationFailure(f"coterie_backend must be 'asyncio' or 'trio', got {backend!r}", detail="")
+        if self._runner is None:
+            import asyncio  # noqa: TID251 - the default backend for users' async functions
+
+            self._runner = asyncio.Runner()
+        return self._runner.run(_await_result(value), context=copy_context())
 
 
 def _decode_context_fields(fields: dict[str, Any]) -> dict[str, Any]:
@@ -182,22 +216,6 @@ def _decode_context_fields(fields: dict[str, Any]) -> dict[str, Any]:
         name: None if fields[name] is None else Path(fields[name]) for name in ("source_dir", "work_dir", "state_dir")
     }
     return {**fields, **directories, "item": decode_value(fields["item"])}
-
-
-def _call(function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-    if iscoroutinefunction(function) and getattr(function, "coterie_backend", "asyncio") == "trio":
-        import trio
-
-        return trio.run(lambda: _await_result(function(*args, **kwargs)))
-    value = materialize_iterators(function(*args, **kwargs))
-    if not isawaitable(value) and not isinstance(value, AsyncIterator):
-        return value
-    backend = getattr(function, "coterie_backend", "asyncio")
-    if backend != "asyncio":
-        raise ConfigurationFailure(f"coterie_backend must be 'asyncio' or 'trio', got {backend!r}", detail="")
-    import asyncio  # noqa: TID251 - the default backend for users' async functions
-
-    return asyncio.run(_await_result(value))
 
 
 async def _await_result(value: Any) -> Any:
@@ -208,4 +226,6 @@ async def _await_result(value: Any) -> Any:
 
 
 def _encode_failure(error: Exception) -> bytes:
-    return messages.encode_body({"failed": Classifier().classify(error, chars_max=messages.ERROR_CHARS_MAX).to_json()})
+    return messages.encode_body(
+        {"failed": Classifier().classify(error, unix_ms() / 1000, chars_max=messages.ERROR_CHARS_MAX).to_json()}
+    )

@@ -31,8 +31,8 @@ class WorkerProcess:
 
     def __init__(self, grace_s: float) -> None:
         self._grace_s = grace_s
-        self.loaded: set[str] = set()
-        """The functions that it has been asked to import ahead of their calls."""
+        self.held: tuple[object, ...] = ()
+        """The identity of the callee that it has kept for further calls."""
         self._socket: socket.socket | None = None
         self._process: Process | None = None
         self._reader = WorkerMessageReader()

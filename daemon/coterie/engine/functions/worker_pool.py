@@ -5,7 +5,8 @@ import os
 import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
+from operator import is_
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,11 +23,8 @@ from coterie.engine.functions.worker_handle import START_S_MAX, WorkerDied, Work
 from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
 
-IDLE_S: Final = 60.0
-"""How long a worker may be idle before it is stopped."""
-
 _CONTEXT_FIELDS: Final = tuple(
-    field.name for field in fields(ExecutionContext) if field.name not in ("run", "progress")
+    entry.name for entry in fields(ExecutionContext) if entry.name not in ("run", "progress")
 )
 _QUERY_METHODS: Final = frozenset({"needs", "state", "result", "parallel_results", "errors", "plan"})
 
@@ -47,25 +45,38 @@ class WorkerCall:
     python: str | None = None
     on_loaded: Callable[[], Awaitable[None]] | None = None
     """Awaited once the worker has imported the function."""
+    code: Json = None
+    """The function's pickle, if it cannot be imported."""
+    checksums: Mapping[str, int] = field(default_factory=dict[str, int])
+    """See `global_values.py`."""
+    shared_config: object = None
+    """An object that is the same for the items of a map that have the same function and arguments."""
+    is_load: bool = False
+    """Whether the worker only prepares for such calls."""
 
-    def to_message(self, bytes_max: int) -> dict[str, Any]:
-        """Return the call as a protocol message."""
-        context: dict[str, Any] = {name: getattr(self.context, name) for name in _CONTEXT_FIELDS}
-        context.update(inputs=dict(self.context.inputs), variables=dict(self.context.variables))
-        directories = {
-            name: None if context[name] is None else str(context[name])
-            for name in ("source_dir", "work_dir", "state_dir")
-        }
+    @property
+    def identity(self) -> tuple[object, ...]:
+        """The objects that make up the callee of a map's item. Other steps must get their own copies."""
+        return () if self.shared_config is None else (self.shared_config, *self.results.values())
+
+    def describe_callee(self) -> dict[str, Any]:
+        source_dir = self.context.source_dir
         return {
             "function": self.function,
+            "code": self.code,
+            "checksums": self.checksums,
             "args": self.args,
             "kwargs": self.kwargs,
             "results": dict(self.results),
-            "context": {**context, **directories},
-            "source_dir": directories["source_dir"],
-            "env": self.context.environment(),
-            "bytes_max": bytes_max,
+            "source_dir": None if source_dir is None else str(source_dir),
         }
+
+    def describe_context(self) -> dict[str, Any]:
+        context: dict[str, Any] = {name: getattr(self.context, name) for name in _CONTEXT_FIELDS}
+        context.update(inputs=dict(self.context.inputs), variables=dict(self.context.variables))
+        for name in ("source_dir", "work_dir", "state_dir"):
+            context[name] = None if context[name] is None else str(context[name])
+        return context
 
 
 _WorkerKey = tuple[str, str | None]
@@ -92,7 +103,7 @@ class FunctionWorkerPool:
                 self._became_idle = anyio.Event()
                 while self._idle:
                     since, _, worker = self._idle[0]
-                    await anyio.sleep_until(since + IDLE_S)
+                    await anyio.sleep_until(since + self._settings.worker_idle_s)
                     if self._idle and self._idle[0][2] is worker and self._idle[0][0] == since:
                         self._idle.popleft()
                         await worker.close()
@@ -105,6 +116,9 @@ class FunctionWorkerPool:
     def idle(self) -> int:
         """The number of idle workers."""
         return len(self._idle)
+
+    def has_idle(self, source_dir: Path) -> bool:
+        return any(key[1] == os.fspath(source_dir) for _, key, _ in self._idle)
 
     async def call(self, spawner: Spawner, call: WorkerCall, log: Callable[[str], None]) -> Json:
         """Call a function in a worker and return its result as JSON. Each line of output goes to `log`.
@@ -144,15 +158,23 @@ class FunctionWorkerPool:
         """Send a call and handle the worker's heartbeats and queries until its response arrives."""
         bytes_max = self._settings.result_bytes_max
         with worker.redirect_output(log):
+            request = {"env": call.context.environment(), "bytes_max": bytes_max, "keeps_callee": True}
+            identity = call.identity
+            is_held = bool(identity) and len(identity) == len(worker.held) and all(map(is_, identity, worker.held))
+            callee = {} if is_held else {"callee": call.describe_callee()}
+            worker.held = ()
+            if call.is_load or (call.on_loaded is not None and not is_held):
+                await _send(worker, request | callee)
+                response = await worker.receive(OVERHEAD_BYTES)
+                if "failed" in response:
+                    return response
+                callee = {}
+            worker.held = identity
+            if call.is_load:
+                return {"result": None}
             if call.on_loaded is not None:
-                if failure := await _load_function(worker, call):
-                    return failure
                 await call.on_loaded()
-            try:
-                await worker.send(call.to_message(bytes_max))
-            except (TypeError, ValueError) as error:
-                await worker.close()
-                raise ConfigurationFailure(f"cannot pass an argument that is not JSON: {error}", detail="") from None
+            await _send(worker, request | callee | {"context": call.describe_context(), "keeps_callee": bool(identity)})
             while True:
                 message = await worker.receive(bytes_max + OVERHEAD_BYTES)
                 if "beat" in message:
@@ -200,17 +222,11 @@ class FunctionWorkerPool:
         return worker
 
 
-async def _load_function(worker: WorkerProcess, call: WorkerCall) -> dict[str, Any] | None:
-    """Return the worker's response if the import fails."""
-    if call.function not in worker.loaded:
-        await worker.send(
-            call.to_message(OVERHEAD_BYTES) | {"is_load": True, "results": {}, "args": None, "kwargs": None}
-        )
-        response = await worker.receive(OVERHEAD_BYTES)
-        if "failed" in response:
-            return response
-        worker.loaded.add(call.function)
-    return None
+async def _send(worker: WorkerProcess, message: dict[str, Any]) -> None:
+    try:
+        await worker.send(message)
+    except (TypeError, ValueError) as error:
+        raise ConfigurationFailure(f"cannot pass an argument that is not JSON: {error}", detail="") from None
 
 
 def _get_worker_key(call: WorkerCall) -> _WorkerKey:

@@ -28,7 +28,7 @@ KEYS: Final[Mapping[str, str]] = {
     "arms": "arms", "if": "if_", "retry": "retry", "timeout_s": "timeout_s", "total_timeout_s": "total_timeout_s",
     "queue_timeout_s": "queue_timeout_s", "heartbeat_timeout_s": "heartbeat_timeout_s", "priority": "priority",
     "resources": "resources", "key": "key", "tolerated": "tolerated", "compensate": "compensate",
-    "rate": "rate", "batch_size": "batch_size", "runs_on": "runs_on", "state": "state",
+    "rate": "rate", "batch_size": "batch_size", "runs_on": "runs_on", "state": "state", "host_rate": "host_rate",
 }  # fmt: skip
 """Maps the keys of a step document to StepSpec fields. Source positions are not part of the document."""
 
@@ -168,6 +168,7 @@ _VALUE_READERS: Final[Mapping[str, Callable[[object], object]]] = {
     "key": lambda value: values.read_string(value, NAME_CHARS_MAX),
     "tolerated": values.read_bool,
     "rate": lambda value: values.read_number(value, 0, values.AMOUNT_MAX),
+    "host_rate": lambda value: values.read_number(value, 0, values.AMOUNT_MAX),
     "batch_size": values.read_integer,
     "runs_on": values.read_strings,
     "state": lambda value: values.read_string(value, NAME_CHARS_MAX),

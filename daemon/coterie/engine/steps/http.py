@@ -5,8 +5,6 @@ import json as json_text
 import re
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
-from datetime import UTC, datetime
-from email.utils import parsedate_to_datetime
 from http.cookiejar import CookieJar, DefaultCookiePolicy
 from typing import Any, ClassVar, Final, Literal
 
@@ -15,12 +13,14 @@ import httpx
 from anyio.abc import TaskStatus
 from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 
-from coterie.engine.failures import ErrorClass, StepFailed, ValidationFailure, classify_http_status, parse_retry_after
+from coterie.engine.error_classes import read_retry_after
+from coterie.engine.failures import ErrorClass, StepFailed, ValidationFailure, classify_http_status
 from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.engine.steps.proxies import build_proxy_mounts
 from coterie.formats.quantities import PositiveDuration, Size
+from coterie.system.wall_clock import unix_ms
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -267,7 +267,10 @@ async def build_http_failure(response: httpx.Response, error_class: ErrorClass |
     if error_class is None:
         error_class = classify_http_status(response.status_code) if response.status_code >= 300 else "validation"
     return StepFailed(
-        f"{response.request.method} {url} returned {status}", error_class, _read_retry_after_s(response), detail=body
+        f"{response.request.method} {url} returned {status}",
+        error_class,
+        read_retry_after(response.headers, unix_ms() / 1000),
+        detail=body,
     )
 
 
@@ -281,18 +284,3 @@ async def _read_error_body(response: httpx.Response) -> str:
     except httpx.TransportError as error:
         return f"(cannot read the response body: {error})"
     return bytes(body[:ERROR_BODY_BYTES_MAX]).decode("utf-8", "replace")
-
-
-def _read_retry_after_s(response: httpx.Response) -> float | None:
-    """Return the Retry-After delay.
-
-    If Retry-After is a date, it is compared with the `Date` header, since both come from the server's clock.
-    """
-    header = response.headers.get("Retry-After")
-    if header is None:
-        return None
-    try:
-        now = parsedate_to_datetime(response.headers["Date"])
-    except (KeyError, ValueError):
-        now = datetime.now(UTC)
-    return parse_retry_after(header, now.timestamp())

@@ -96,8 +96,8 @@ class MapExecutor(StepExecutor[MapConfig]):
         nested = step.config.get("step")
         if step.state or (isinstance(nested, Mapping) and nested.get("state")):
             return ["the items of a map cannot write a state; return their results to a later task that has it"]
-        if step.rate or step.batch_size:
-            return ["'rate' and 'batch_size' apply to the items; set them on the nested step instead"]
+        if step.rate or step.host_rate or step.batch_size:
+            return ["'rate', 'host_rate' and 'batch_size' apply to the items; set them on the nested step instead"]
         if child.needs:
             return ["nested step: 'needs' is not allowed; set it on the map step instead"]
         return [f"nested step: {problem.message}" for problem in StepExecutorFactory.problems(child)]

@@ -3,9 +3,11 @@
 import re
 import sys
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, ClassVar, Final
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic.json_schema import SkipJsonSchema
 
 from coterie.actions.sandbox.spawner import Spawner
 from coterie.engine.context import ExecutionContext
@@ -53,6 +55,12 @@ class ProcessConfig(BaseModel):
         min_length=1,
         description="The Python interpreter to use, if the engine runs functions in separate processes.",
     )
+    code: SkipJsonSchema[dict[str, Any] | None] = Field(
+        default=None, description="The client adds the pickle of a function that cannot be imported."
+    )
+    checksums: SkipJsonSchema[dict[str, int]] = Field(
+        default={}, description="The client adds those of the globals that the function reads."
+    )
 
     @model_validator(mode="after")
     def _validate_target(self) -> "ProcessConfig":
@@ -62,6 +70,11 @@ class ProcessConfig(BaseModel):
             if self.expression is not None and getattr(self, name) is not None:
                 raise ValueError(f"'{name}' can be used only with 'function', not with 'expression'")
         return self
+
+    @cached_property
+    def references(self) -> list[str]:
+        """The steps whose results the arguments refer to."""
+        return find_references([self.args, self.kwargs])
 
 
 class ProcessExecutor(StepExecutor[ProcessConfig]):
@@ -97,19 +110,28 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
         loaded: Function = await self.services.run_function(load_function, name, context.source_dir)
         return loaded
 
-    async def _call_in_worker(self, name: str, call: StepCall[ProcessConfig]) -> Json:
+    async def load(self, call: StepCall[ProcessConfig]) -> None:
+        """Let a worker import the function and decode the arguments ahead of its calls. Raise as `execute` does."""
+        assert call.config.function is not None, "an expression needs no worker"
+        await self._call_in_worker(call.config.function, call, is_load=True)
+
+    async def _call_in_worker(self, name: str, call: StepCall[ProcessConfig], *, is_load: bool = False) -> Json:
         if self._worker_resources is None:
             resources = self.services.resources
             self._worker_resources = await resources.get(Spawner), await resources.get(FunctionWorkerPool)
         spawner, workers = self._worker_resources
         function = WorkerCall(
-            function=self._resolve_import_path(name, call.context),
+            function=name if call.config.code else self._resolve_import_path(name, call.context),
             results=_collect_results(call),
             context=call.context,
             args=call.config.args,
             kwargs=call.config.kwargs,
             python=call.config.python,
             on_loaded=call.on_loaded,
+            code=call.config.code,
+            checksums=call.config.checksums,
+            shared_config=None if call.context.index is None else call.config,
+            is_load=is_load,
         )
         return await workers.call(
             spawner, function, call.log if call.step.heartbeat_timeout_s is None else _log_with_heartbeat(call)
@@ -189,4 +211,4 @@ def _collect_results(call: StepCall[ProcessConfig]) -> dict[str, Json]:
     config = call.config
     if config.args is None and config.kwargs is None:
         return dict(call.results)
-    return {step: _get_result(call, step) for step in find_references([config.args, config.kwargs])}
+    return {step: _get_result(call, step) for step in config.references}

@@ -9,8 +9,8 @@ from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.options import Options
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.template_checks import check_template
-from coterie.features.items.host_names import find_host
 from coterie.formats.humanize import truncate_to_line
+from coterie.formats.lists.host_names import find_host
 
 
 def select_items(options: Options, files: Iterable[str], scratch: Path) -> Items:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from coterie.client.member_slots import OLDER_RELEASES, count_member_slots
+from coterie.client.member_slots import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE, count_member_slots
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import GIT_LABEL
 
@@ -69,7 +69,7 @@ def explain_batches(members: "Sequence[MemberDocument]", machines: "Sequence[Mem
 
 
 def _is_outdated(member: "MemberDocument") -> bool:
-    return member.get("version", "") in (*OLDER_RELEASES, "0.6")
+    return member.get("version", "") in RELEASES_WITHOUT_QUEUE
 
 
 def _is_away(member: "MemberDocument") -> bool:

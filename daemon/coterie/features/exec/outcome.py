@@ -5,7 +5,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.output import print_message
@@ -14,7 +14,8 @@ from coterie.features.exec.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.invocation import SINGLE_ARTIFACT, WARNINGS_OUTPUT
 from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.features.exec.records import Destination
-from coterie.formats.humanize import format_count, format_names, truncate_to_line
+from coterie.features.exec.shortened_lists import print_some
+from coterie.formats.humanize import format_count, format_names
 from coterie.formats.map_progress import TEXT_CHARS_MAX
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
@@ -24,8 +25,6 @@ if TYPE_CHECKING:
     from coterie.features.exec.lists.done_file import DoneFile
     from coterie.features.exec.local_files import DeliveryNotes, Notes
     from coterie.formats.documents import RunDocument
-
-LISTED_MAX: Final = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +74,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
             has_all_files = report_files(files.notes, run)
             changes.add_result(_describe_result(run))
             with delivery.open():
-                has_all_files &= changes.deliver(delivery)
+                has_all_files &= deliver_changes(changes, delivery)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
@@ -108,15 +107,6 @@ def _deliver(delivery: "Delivery", shown: ShownOutput) -> "list[Failure]":
         from coterie.features.exec.batches.delivery import deliver_batches
 
         return deliver_batches(delivery)
-
-
-def print_some(lines: Sequence[str], total: int = 0) -> None:
-    """`total` is the number of all lines, if `lines` has only the first."""
-    total = max(total, len(lines))
-    for line in lines[:LISTED_MAX]:
-        print_message(truncate_to_line(line, 2 * TEXT_CHARS_MAX))
-    if total > LISTED_MAX:
-        print_message(f"and {total - LISTED_MAX:,} more")
 
 
 def _format_notes(names: "Notes") -> str:
@@ -167,3 +157,17 @@ def _list_job_problems(run: "RunDocument") -> list[str]:
         jobs = troubled if parts else jobs
     problems = (job["outputs"].get("problem") or job["reason"] for job in jobs if job["status"] != "success")
     return list(dict.fromkeys(filter(None, problems)))
+
+
+def deliver_changes(changes: ReceivedChanges, delivery: "Delivery") -> bool:
+    """Return whether all have arrived. Raise UserError or OSError."""
+    if changes.target is None:
+        if changes.archives:
+            print_message("error: the run has changed files of its project, which were not delivered")
+            print_message(f"hint: in that project, add --apply or --branch PREFIX to: {format_output(delivery.run)}")
+        changes.undelivered.update(changes.archives)
+        return not changes.undelivered
+    from coterie.features.exec.changes.delivery import ChangeDelivery  # slow to import
+
+    changes.undelivered = ChangeDelivery(changes.target, delivery, changes.archives).deliver(sorted(changes.results))
+    return not changes.undelivered

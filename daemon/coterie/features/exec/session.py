@@ -146,9 +146,10 @@ class Session:
         return read_since(self.client, name, since_s, read)
 
     def _read_found(self, found: "ExecRunDocument", *, is_named: bool, follow: bool) -> int:
-        run = wait_until_stopped(self.client, self.client.run(found["run"]))
+        run = self.client.run(found["run"])
         self._check_list_options(run)
         if _has_queue(run):
+            run = wait_until_stopped(self.client, run)  # a dispatcher needs only a moment for its last commit
             delivery = self._recall_delivery(found)
             return replace(self, delivery=delivery)._read_list(run, is_named=is_named, follow=follow)
         if follow:

@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from starlette.responses import Response
@@ -12,7 +13,7 @@ from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.api.streams import StreamResponse
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.cluster.shared_blobs import parse_user_cid
-from coterie.features.host import FeatureHost
+from coterie.features.host import FeatureHost, ListResults
 from coterie.features.items.dispatcher.job import DispatcherJobs
 from coterie.features.items.journal.journal import Cursor
 from coterie.features.items.journal.stored import StoredJournals
@@ -68,6 +69,13 @@ def install(host: FeatureHost) -> None:
         tasks = [spec.id for spec in run.specs.values() if is_dispatcher(spec)]
         return [artifact for task in tasks for artifact in await reader.list_artifacts(run, task)]
 
+    async def read_page(run: str, job: str, count: int, writer: str) -> bytes:
+        return await reader.read(_get_list(node, run, job), job, Cursor(count, writer), follows=False)
+
+    async def fetch_part(run: str, job: str, blob: str) -> Path:
+        return await reader.fetch_part(_get_list(node, run, job), job, blob)
+
+    extensions.list_results.append(ListResults(read_page, fetch_part))
     extensions.find_daemon_task = find_task
     extensions.actions[PILOT_ACTION] = run_pilot
     extensions.artifact_sources.append(list_artifacts)

@@ -11,7 +11,7 @@ from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.features.items.journal.journal import Cursor, Excerpt
 from coterie.features.items.ledger.leases import Lease, Verdict
-from coterie.features.items.records import FRAME_BYTES_MAX, FRAME_HEADER
+from coterie.formats.lists.records import FRAME_BYTES_MAX, FRAME_HEADER
 from coterie.node.ports.network import Unreachable
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import Cid, RunId
@@ -63,6 +63,8 @@ class Report:
     running: int | None = None
     closes_group: bool = False
     pauses: dict[int, Annotated[float, Field(gt=0, allow_inf_nan=False)]] = field(default_factory=dict[int, float])
+    delays: dict[int, Annotated[float, Field(ge=0, allow_inf_nan=False)]] = field(default_factory=dict[int, float])
+    is_cut_short: bool = False
     type: Literal["report"] = "report"
 
 

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass, field
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import structlog
@@ -13,12 +14,12 @@ from coterie.features.items.journal.segments import read_segment_untrusted
 from coterie.features.items.journal.stored import StoredJournals, list_workers
 from coterie.features.items.live_claims import find_live_claim
 from coterie.features.items.messages import LINK_FAILURES, Page, Read
-from coterie.features.items.plan import VERSION
-from coterie.features.items.records import Record, encode_frame
 from coterie.features.items.service import ItemsService
+from coterie.formats.lists.plan import VERSION
+from coterie.formats.lists.records import Record, encode_frame
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.job_files import Artifact
-from coterie_protocols.errors import BadMessage, TryLater, UserError
+from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.names import Cid, RunId
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
@@ -175,6 +176,14 @@ class ResultReader:
             await self.journals.run_blobs.fetch(blob, run.id, list_workers(run))
         except TryLater as error:
             raise _explain_missing(run.id, error) from None
+
+    async def fetch_part(self, run: Run, task: str, blob: str) -> Path:
+        """Return the file of a blob of an ended list. A job must not get any other blob by its CID."""
+        journal = await self._load(run, task)
+        if journal is None or blob not in journal.list_blobs():
+            raise NotFound(f"the list {task} has no blob {blob}", "rerun all jobs")
+        await self.fetch(run, Cid(blob))
+        return await self.journals.run_blobs.blobs.materialize(Cid(blob))
 
     async def list_artifacts(self, run: Run, task: str) -> list[Artifact]:
         """Present the blobs of a finished list as the files of batches, which programs for release 0.6.0 download."""

@@ -1,7 +1,9 @@
 """The step `coterie/engine`, which answers the requests of `coterie.engine.functions.runner_socket`."""
 
+import base64
 import json
 from collections import defaultdict
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Annotated, Final, Literal
@@ -18,6 +20,7 @@ from coterie.actions.runner.jobs.feature_actions import RunningJob, StateReader
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.engine.functions.runner_socket import EXCHANGE_VARIABLE, FIRST_RUN_VARIABLE, SOCKET_VARIABLE
+from coterie.features.host import ListResults
 from coterie.features.maps.progress import BoundedProgress, ProgressBoard, Report, receive_message
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.names import BATCH_SUFFIX
@@ -27,7 +30,7 @@ CONCURRENT_REQUESTS_MAX: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    action: Literal["list", "fetch", "store", "mask", "report", "recover", "blob-bytes-max"]
+    action: Literal["list", "fetch", "store", "mask", "report", "recover", "blob-bytes-max", "page", "part", "add-mask"]
     name: str = ""
     file: Annotated[str, Field(pattern=r"^results-[0-9a-f]{32}$")] = ""
     """A name in the exchange directory. A path could lead to the daemon's own files."""
@@ -35,6 +38,9 @@ class _Request:
     chars_max: Annotated[int, Field(gt=0)] | None = None
     """About how much of `text` to keep."""
     progress: BoundedProgress | None = None
+    count: Annotated[int, Field(ge=0)] = 0
+    writer: str = ""
+    blob: str = ""
 
 
 _REQUEST: Final = TypeAdapter(_Request)
@@ -44,6 +50,7 @@ async def run_engine_step(
     board: ProgressBoard,
     repair: RepairClient,
     read_state: StateReader,
+    list_results: Sequence[ListResults],
     blob_bytes_max: int,
     call: ActionCall,
     job: RunningJob,
@@ -51,7 +58,7 @@ async def run_engine_step(
     listener = await job.cleanup.enter_async_context(listen_to_job(call, SOCKET_VARIABLE, {}))
     call.env[EXCHANGE_VARIABLE] = call.exchange.get_path("")
     call.env[FIRST_RUN_VARIABLE] = job.attempt.first_run or job.attempt.run
-    job.nursery.start_soon(_Server(board, repair, read_state, blob_bytes_max, call, job).serve, listener)
+    job.nursery.start_soon(_Server(board, repair, read_state, list_results, blob_bytes_max, call, job).serve, listener)
 
 
 @dataclass(slots=True)
@@ -59,6 +66,8 @@ class _Server:
     board: ProgressBoard
     repair: RepairClient
     read_state: StateReader
+    list_results: Sequence[ListResults]
+    """Empty if the daemon runs no lists."""
     blob_bytes_max: int
     call: ActionCall
     job: RunningJob
@@ -100,6 +109,14 @@ class _Server:
                 if request.chars_max and len(text) > request.chars_max:
                     text = text[: masker.find_split(text, request.chars_max)]
                 return masker.mask(text)
+            case "add-mask":
+                self.call.masker.add(request.text)
+            case "page" if self.list_results:
+                page = await self.list_results[0].read_page(attempt.run, request.name, request.count, request.writer)
+                return base64.b64encode(page).decode()
+            case "part" if self.list_results:
+                part = await self.list_results[0].fetch_part(attempt.run, request.name, request.blob)
+                return await copy_to_job(self.call, part, "part")
             case "recover":
                 directory = generate_file_name("batch")
                 await self.read_state(self.call, self.job, f"{attempt.task}{BATCH_SUFFIX} ({request.name})", directory)

@@ -3,16 +3,17 @@
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
 from pydantic import TypeAdapter, ValidationError
 
-from coterie.cluster.views import JobView, MapView, RunView
+from coterie.cluster.views import JobStatus, JobView, MapView, RunView
 from coterie.features.maps.progress import BoundedProgress
 from coterie.formats.humanize import format_duration
 from coterie.formats.map_progress import BatchProgress
-from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, ITEMS_SUFFIX
 
 FAILURES_SHOWN_MAX: Final = 20
 _ENDED: Final = ("success", "failure", "cancelled", "skipped")
@@ -28,7 +29,12 @@ def summarize_maps(
     for job in run.jobs:
         dividers = by_key.get(job.id + ITEMS_SUFFIX)
         batches = by_key.get(job.id + BATCH_SUFFIX)
-        if dividers and batches:
+        dispatchers = by_key.get(job.id + DISPATCH_SUFFIX)
+        if dividers and batches and dispatchers:
+            report = _read_output(dispatchers[0]) or get_live(run.run, dispatchers[0].id) or BatchProgress()
+            queue = _summarize_queue(dispatchers[0], batches, report, now_ms / 1000)
+            yield _add_workflow_jobs(queue, job, dividers[0], dispatchers[0])
+        elif dividers and batches:
             progress = {
                 part.id: _read_output(part) or get_live(run.run, part.id) or BatchProgress() for part in batches
             }
@@ -49,17 +55,14 @@ def _read_output(batch: JobView) -> BatchProgress | None:
 def _summarize(
     job: JobView, divider: JobView, batches: Sequence[JobView], progress: Mapping[str, BatchProgress], now_s: float
 ) -> MapView:
-    total_text = divider.outputs.get("total", "")
-    total = int(total_text) if re.fullmatch(r"[0-9]{1,9}", total_text) else None
+    total = _read_total(divider)
     gathered = _read_output(job)  # a lost batch has reported more than it has saved
     counts = [gathered] if gathered else list(progress.values())
     done = sum(report.done for report in counts)
     failed = sum(report.failed for report in counts)
     failures = sorted((item for report in progress.values() for item in report.failures), key=lambda item: item.index)
     rate = _measure_rate([batch for batch in batches if batch.kept_from is None], progress, now_s)
-    status = job.status
-    if status not in _ENDED:
-        status = "running" if divider.status in _ENDED else divider.status
+    status = _combine_statuses(job, divider)
     remaining_s = max(0, total - done - failed) / rate if total and rate and status == "running" else None
     parts = (divider, *batches)
     starts = [part.started_at for part in parts if part.started_at and part.kept_from == job.kept_from]
@@ -102,11 +105,44 @@ def _summarize_queue(job: JobView, pilots: Sequence[JobView], report: BatchProgr
         rate=rate,
         remaining_s=remaining_s,
         summary=summary if report.total else job.reason,
-        failures=report.failures,
+        failures=tuple(sorted(report.failures, key=lambda item: item.index)),
         parts=tuple(pilot.id for pilot in pilots),
         troubled_parts=tuple(pilot.id for pilot in pilots if pilot.pauses or (pilot.has_failed and pilot.reason)),
         output_bytes=report.output_bytes,
     )
+
+
+def _add_workflow_jobs(queue: MapView, gatherer: JobView, lister: JobView, dispatcher: JobView) -> MapView:
+    """Describe a workflow's map, given the view of its list. The gatherer reports the dispatcher's failure."""
+    total = _read_total(lister)
+    summary = queue.summary
+    if not queue.total:
+        summary = lister.reason if total is None else _format_summary(total, 0, 0, None, None)
+    starts = [
+        part.started_at for part in (lister, dispatcher) if part.started_at and part.kept_from == gatherer.kept_from
+    ]
+    return replace(
+        queue,
+        id=gatherer.id,
+        status=_combine_statuses(gatherer, lister),
+        started_at=min(starts, default=gatherer.started_at),
+        needs=lister.needs,
+        total=total,
+        summary=summary,
+        parts=(lister.id, dispatcher.id, *queue.parts),
+        troubled_parts=(*[lister.id] * _has_own_problem(lister), *queue.troubled_parts),
+    )
+
+
+def _read_total(divider: JobView) -> int | None:
+    text = divider.outputs.get("total", "")
+    return int(text) if re.fullmatch(r"[0-9]{1,9}", text) else None
+
+
+def _combine_statuses(gatherer: JobView, divider: JobView) -> JobStatus:
+    if gatherer.status in _ENDED:
+        return gatherer.status
+    return "running" if divider.status in _ENDED else divider.status
 
 
 def _has_own_problem(part: JobView) -> bool:

@@ -1,11 +1,11 @@
-"""Recognizes the jobs of a list: one dispatcher, and a matrix of pilots whose key is the dispatcher's with a suffix."""
+"""Recognizes the jobs of a list: one dispatcher, and a matrix of pilots whose key follows from the dispatcher's."""
 
 from enum import Enum, auto
 from typing import Final
 
 from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_LABEL
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, DISPATCHER_LABEL, PILOT_LABEL, name_pilots
 from coterie_protocols.scheduling.claims.workers import WORKER_LABEL
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -47,7 +47,8 @@ def find_dispatcher(run: Run, task: str) -> TaskSpec | None:
     spec = run.specs.get(task)
     if spec is None or not is_pilot(spec):
         return None
-    dispatcher = run.specs.get(spec.job.removesuffix(BATCH_SUFFIX))
+    name = spec.job.removesuffix(BATCH_SUFFIX)
+    dispatcher = run.specs.get(name + DISPATCH_SUFFIX) or run.specs.get(name)
     return dispatcher if dispatcher is not None and is_dispatcher(dispatcher) else None
 
 
@@ -58,7 +59,7 @@ def list_pilots(run: Run, job: str) -> list[str]:
 
 def list_pilots_of(run: Run, task: str) -> list[str]:
     """Return the pilots of a dispatcher. Any other task has none."""
-    return list_pilots(run, task + BATCH_SUFFIX) if is_dispatcher(run.specs[task]) else []
+    return list_pilots(run, name_pilots(task)) if is_dispatcher(run.specs[task]) else []
 
 
 def is_spare(run: Run, task: str, authority: Authority) -> bool:

@@ -8,7 +8,7 @@ import pytest
 from coterie.features.items.ledger.leases import Accepted, Step, Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.ledger.machines import ASIDE_S_MIN, OWN_FAILURES_MAX
-from coterie.features.items.plan import Plan
+from coterie.formats.lists.plan import Plan
 from coterie.formats.retry_delays import RETRY_S_MIN
 
 
@@ -48,6 +48,31 @@ class Desk:
 def get_position(lease):
     [attempt] = lease.tries
     return attempt.position
+
+
+def test_a_try_can_choose_the_delay_of_its_retry_and_learns_the_time_that_is_spent():
+    desk = Desk(Plan(total=1, retries=1), "a")
+    desk.ledger.report("a", desk.ask("a").request, {0: Verdict.FAILED}, None, 1.0, delays={0: 90.0})
+    assert desk.ledger.find_deadline(1.0) == 91
+    desk.now = 91.0
+    assert desk.ask("a").tries[0].spent_s == 91
+
+
+def test_an_item_that_may_have_started_is_not_leased_again_at_most_once():
+    desk = Desk(Plan(total=4, is_at_most_once=True), "a", "b")
+    lost, cut, killed, unused = (desk.ask(machine, lane) for lane, machine in enumerate("abbb"))
+    desk.ledger.leave("a")
+    desk.ledger.report("b", cut.request, {}, None, desk.now, is_cut_short=True)
+    desk.end("b", killed, Verdict.KILLED_WITH_OTHERS)
+    desk.ledger.report("b", unused.request, {}, None, desk.now)
+    again = desk.ask("b")
+    assert get_position(again) == get_position(unused)
+    desk.end("b", again)
+    assert desk.ask("b") is None
+    assert desk.ledger.is_complete
+
+    desk.join("a", lost)
+    assert desk.end("a", lost) == [Accepted(get_position(lost), 1, is_repeated=False)]
 
 
 def test_a_retry_waits_for_its_delay_and_for_another_machine():

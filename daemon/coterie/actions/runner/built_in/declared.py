@@ -15,4 +15,4 @@ STATE: Final = BuiltInAction(
     main=_refuse, inputs=("path", "every", "name", SAVE_AFTER_STOP, OUTPUTS_INPUT), enters_container=True
 )
 ENGINE: Final = BuiltInAction(main=_refuse)
-PILOT: Final = BuiltInAction(main=_refuse, inputs=("executor",))
+PILOT: Final = BuiltInAction(main=_refuse, inputs=("executor", "jobs", "serial"))

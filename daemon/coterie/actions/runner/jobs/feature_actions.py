@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Protocol
 import trio
 
 from coterie.actions.runner.jobs.contexts import JobAttempt
-from coterie_protocols.effects import StartTask
 
 if TYPE_CHECKING:
     from coterie.actions.runner.built_in.action import ActionCall
+    from coterie_protocols.effects import StartTask
 
 
 class LastLook:
@@ -90,7 +90,7 @@ class NamedDirectory(Protocol):
         ...
 
 
-OpenNamedDirectory = Callable[[StartTask, str, Path, Callable[[str], None]], NamedDirectory]
+OpenNamedDirectory = Callable[["StartTask", str, Path, Callable[[str], None]], NamedDirectory]
 """Takes the state's name, the directory, and a function that writes to the task's log."""
 FeatureAction = Callable[["ActionCall", RunningJob], Awaitable[None]]
 """Runs the step. Raises ActionFailed to fail it."""

@@ -23,7 +23,7 @@ from coterie.features.exec.changes.transaction import lock_project
 from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import BASE_ARTIFACT
 from coterie.features.exec.local_files import Notes
-from coterie.features.exec.outcome import print_some
+from coterie.features.exec.shortened_lists import print_some
 from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import format_count, format_duration, format_names, truncate_to_line
 from coterie.system.disk import make_private_dir

@@ -10,25 +10,22 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.features.exec.executor.connection import Connection, PilotGone
+from coterie.engine.queue.connection import Connection, PilotGone
+from coterie.engine.queue.results import Results
 from coterie.features.exec.executor.memory import POLL_INTERVAL_S, MemoryWatch
 from coterie.features.exec.executor.requests import Requests, Retry
-from coterie.features.exec.executor.results import Results
 from coterie.features.exec.executor.trees import Tree, Trees, decompress
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import KILLED, Exit, Launcher, Surroundings
 from coterie.features.exec.placeholders import Template
-from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecutor
 from coterie.features.items.ledger.leases import Step
-from coterie.features.items.plan import Item
-from coterie.features.items.records import Row
 from coterie.formats.file_archive import escape_name
+from coterie.formats.lists.executor_frames import GIVE_BACK_S, LEASE_BYTES_MAX, FromExecutor
+from coterie.formats.lists.plan import Item
+from coterie.formats.lists.records import Row
 from coterie_protocols.errors import UserError
 
-GIVE_BACK_S: Final = 0.3
-"""A lease that has taken this long starts no further try, because another lane may be free."""
-LEASE_BYTES_MAX: Final = 4 * INLINE_BYTES_MAX
 NOTED_PAUSE_S_MIN: Final = 60.0
 _LOST_INPUT: Final = "the command changed or removed its input {}, which does not come back; write to --output instead"
 _LEFTOVER: Final = (
@@ -81,7 +78,7 @@ class Lane:
         self._group_tree: Tree | None = None
         """A group's files stay in it between leases."""
         self._connection = connection
-        self._results = Results(connection, shared.exchange, shared.part_bytes, shared.temporary)
+        self._results = Results(connection, shared.exchange, shared.part_bytes, shared.temporary, write_log)
         self._stdin_dir = Path(tempfile.mkdtemp(dir=shared.temporary, prefix=".coterie-stdin-"))
         self._requests = Requests(self._stdin_dir, can_add=shared.launcher.invocation.can_add)
         self._topics: set[str] = set()

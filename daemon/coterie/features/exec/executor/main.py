@@ -6,23 +6,17 @@ import signal
 import threading
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
 
-from coterie.features.exec.executor.connection import Connection, PilotGone
+from coterie.engine.queue.connection import Connection, PilotGone
+from coterie.engine.queue.thread_limits import limit_threads
 from coterie.features.exec.executor.lane import Lane, Shared
 from coterie.features.exec.executor.memory import MemoryWatch
 from coterie.features.exec.executor.trees import Trees
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.launcher import Launcher
 from coterie.features.exec.placeholders import ItemKind, Template
-from coterie.features.items.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
+from coterie.formats.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
 from coterie_protocols.errors import UserError
-
-_OPENMP_THREADS: Final = "OMP_NUM_THREADS"
-_OTHER_THREADS: Final = (
-    *("OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_NUM_THREADS", "NUMEXPR_NUM_THREADS", "NUMBA_NUM_THREADS"),
-    *("RAYON_NUM_THREADS", "POLARS_MAX_THREADS"),
-)
 
 
 def run_executor(invocation: Invocation, temporary: Path) -> int:
@@ -40,7 +34,7 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     with suppress(PilotGone):
         if not _set_up(launcher, trees, control):
             return 1
-        _limit_threads(settings["items_at_once"])
+        limit_threads(settings["items_at_once"])
         template = Template(invocation.arguments, _get_item_kind(invocation), invocation.aliases)
         memory = MemoryWatch(settings["memory"])
         shared = Shared(
@@ -70,14 +64,6 @@ def _get_item_kind(invocation: Invocation) -> ItemKind:
     if invocation.has_stdin:
         return ItemKind.CHUNK
     return ItemKind.ROW if invocation.has_rows else ItemKind.LINE
-
-
-def _limit_threads(items_at_once: int) -> None:
-    """Most libraries prefer their own variable, so a default for that must not override the user's OpenMP setting."""
-    if _OPENMP_THREADS not in os.environ:
-        share = max(1, len(os.sched_getaffinity(0)) // items_at_once)
-        for name in (_OPENMP_THREADS, *_OTHER_THREADS):
-            os.environ.setdefault(name, str(share))
 
 
 def _raise_gone(*_: object) -> None:

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from coterie.features.exec.job.removal import remove_path
-from coterie.features.items.records import find_line_problem
 from coterie.formats.humanize import format_binary_size
+from coterie.formats.lists.records import find_line_problem
 from coterie_protocols.errors import UserError
 
 ADDED_BYTES_MAX: Final = 16 * 1024**2

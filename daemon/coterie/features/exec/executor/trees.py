@@ -20,8 +20,8 @@ from coterie.features.exec.executor.tripwire import Tripwire
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.left_behind import ChangeFinder
 from coterie.features.exec.job.removal import remove_path
-from coterie.features.items.plan import InputFile
 from coterie.formats.file_archive import Scan, escape_name, scan_outputs
+from coterie.formats.lists.plan import InputFile
 from coterie_protocols.errors import format_truncated_list
 
 SCAN_PAUSE_FACTOR: Final = 100

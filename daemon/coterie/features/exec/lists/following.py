@@ -2,7 +2,7 @@
 
 import json
 import signal
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -12,19 +12,19 @@ from zipfile import ZipFile
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import quote_segment
+from coterie.client.list_source import DaemonList
 from coterie.features.exec.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.items import encode_list
-from coterie.features.exec.lists.order import ResultOrder
 from coterie.features.exec.lists.report import FailureReport
-from coterie.features.exec.lists.writer import FETCH_S_MAX, ResultWriter
+from coterie.features.exec.lists.writer import ResultWriter
 from coterie.features.exec.local_files import LocalFiles
-from coterie.features.exec.outcome import DeliveryOptions, format_output, report_files
+from coterie.features.exec.outcome import DeliveryOptions, deliver_changes, format_output, report_files
 from coterie.features.exec.watching import Display, wait_until_stopped
-from coterie.features.items.plan import ITEMS_MEMBER, PLAN_MEMBER, VERSION, Item, name_list, name_rest
-from coterie.features.items.records import Record, Row, decode_record_untrusted, iter_frames_untrusted
+from coterie.formats.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, name_list, name_rest
+from coterie.formats.lists.reading import ListReader, OutputReader
+from coterie.formats.lists.records import Record, Row
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ class ListDelivery:
         self._client = client
         self._run = run
         self._options = options
-        self._route = f"/v1/lists/{quote_segment(run)}/{STEP}"
+        self._source = DaemonList(client, run, STEP)
         self._stack = ExitStack()
         self._stdout = options.shown.stdout
         self._changes = ReceivedChanges(options.change_target, scratch)
@@ -49,18 +49,17 @@ class ListDelivery:
         self._awaiting_changes: list[tuple[Row, list[Path]]] = []
         """The items that count as done once their changes have been delivered."""
         self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
-        self._writer = ResultWriter(client, self._route, self._files, self._stdout, scratch, as_json=options.as_json)
+        self._outputs = OutputReader(self._source, scratch)
+        self._writer = ResultWriter(self._outputs, self._files, self._stdout, as_json=options.as_json)
         self._display = Display(client, options.shown)
-        self._order: ResultOrder | None = None
-        self._total = 0
-        self._cursor: dict[str, object] = {}
-        self._notices: set[str] = set()
         self._failures = FailureReport(run)
         self._is_interrupted = False
 
     def __enter__(self) -> Self:
         self._stack.enter_context(self._delivery.open())
-        self._stack.enter_context(closing(self._writer))
+        self._stack.enter_context(closing(self._outputs))
+        spool = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
+        self._reader = ListReader(self._source, spool, self._warn, is_ordered=not self._options.is_unordered)
         self._stack.callback(self._display.close)
         self._added = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
         """A line for each delivered item that has added others: the position of the first, and their texts."""
@@ -75,8 +74,8 @@ class ListDelivery:
         """Deliver results until the run has ended, and return it."""
         follower = RunFollower(self._client, self._run)
         while True:
-            page = self._read_page(follows=True)
-            if page.get("is_final") and page["is_last"]:
+            self._write_all(self._reader.read(follows=True))
+            if self._reader.has_ended:
                 break
             self._display.update(follower.wait_for_change(0, 0)[1])
         version = 0
@@ -88,41 +87,12 @@ class ListDelivery:
 
     def deliver_rest(self) -> None:
         """Deliver all that is committed now. If another attempt has won meanwhile, this compares its results."""
-        while not self._read_page(follows=False)["is_last"]:
-            pass
-        if self._order is not None:
-            self._write_all(self._order.release_all())
+        for records in self._reader.iter_rest():
+            self._write_all(records)
 
-    def _read_page(self, *, follows: bool) -> dict[str, Any]:
-        query = {**self._cursor, "follow": follows}
-        frames = iter_frames_untrusted(b"".join(self._client.get_stream(f"{self._route}/results", FETCH_S_MAX, query)))
-        page: dict[str, Any] = next(frames)[0]
-        if page["version"] != VERSION:
-            raise UserError("the daemon has a newer release than this command", "use the daemon's own `coterie`")
-        if page["is_empty"]:
-            return page
-        if self._order is None and (page["total"] or page["skipped_items"]):
-            spool = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))  # noqa: SIM115
-            self._order = ResultOrder(page["listed"], spool, is_ordered=not self._options.is_unordered)
-        if self._order is not None and page["total"]:
-            self._total = page["total"]
-            self._order.grow(self._total)
-        for notice in page["notices"]:
-            if notice not in self._notices:
-                self._notices.add(notice)
-                self._display.clear()
-                print_message(f"warning: {notice}")
-        self._write_all(self._select((decode_record_untrusted(*frame) for frame in frames), page["run_attempt"]))
-        self._cursor = page["cursor"]
-        return page
-
-    def _select(self, records: Iterable[Record], run_attempt: int) -> Iterator[Record]:
-        for record in records:
-            if self._order is None or record.row.position >= self._total:
-                raise ValueError("it has a result for an item that the list lacks")
-            is_outdated = record.row.is_repeated and record.row.run_attempt < run_attempt
-            if not is_outdated:
-                yield from self._order.add(record)
+    def _warn(self, notice: str) -> None:
+        self._display.clear()
+        print_message(f"warning: {notice}")
 
     def _write_all(self, records: Iterator[Record]) -> None:
         with self._defer_interruption():
@@ -130,7 +100,7 @@ class ListDelivery:
                 self._display.clear()
                 self._write(record)
                 if record.row.error:
-                    self._failures.add(record.row, None if self._options.as_json else self._writer.iter_stdout(record))
+                    self._failures.add(record.row, None if self._options.as_json else self._outputs.iter_stdout(record))
                 if self._is_interrupted:
                     break
             self._stdout.flush()
@@ -163,7 +133,7 @@ class ListDelivery:
         return "" if writer == self._current_item else writer
 
     def _deliver_changes(self) -> bool:
-        has_all = self._changes.deliver(self._delivery)
+        has_all = deliver_changes(self._changes, self._delivery)
         if self._done is not None:
             for row, files in self._awaiting_changes:
                 if row.number not in self._changes.undelivered:
@@ -196,17 +166,12 @@ class ListDelivery:
         self.deliver_rest()
         self._list_unsuccessful(is_complete=run["status"] == "success" and not self._failures.count)
         has_all_files = self.report_files(run)
-        order = self._order
-        unfinished = self._total - (order.passed_count if order else 0)
+        order = self._reader.order
+        unfinished = self._reader.total - (order.passed_count if order else 0)
         if order is None or not order.replaced:
             has_all_files &= self._deliver_changes()
         self._failures.print(run, unfinished)
-        if order is not None and order.replaced:
-            raise UserError(
-                f"the accepted results of {len(order.replaced):,} items differ from those that were delivered, "
-                "because machines were lost or cut off from each other",
-                f"discard this output, and read it again: {format_output(self._run)}",
-            )
+        self._reader.require_unchanged(f"discard this output, and read it again: {format_output(self._run)}")
         if run["status"] == "success" and (unfinished or order is None):
             raise UserError("the run's output is incomplete", f"run it again: coterie rerun {self._run}")
         if run["status"] != "success" or not has_all_files:
@@ -225,7 +190,7 @@ class ListDelivery:
             return
         unsuccessful: list[str] = []
         for position, item in () if is_complete else self._iter_items():
-            has_result = self._order is not None and self._order.has_passed(position)
+            has_result = self._reader.order is not None and self._reader.order.has_passed(position)
             if options.failed_file is not None and (not has_result or self._failures.has(position)):
                 unsuccessful.append(item.text)
             if not has_result and options.as_json:

@@ -18,14 +18,14 @@ from zstandard import ZstdCompressor
 from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.exec.uploads import Uploads
-from coterie.features.items.plan import InputFile, Item, Piece, name_pack
 from coterie.formats.file_archive import read_range
 from coterie.formats.humanize import format_binary_size
+from coterie.formats.lists.plan import InputFile, Item, Piece, name_pack
 from coterie_protocols.errors import UserError
 
 PACKS_MAX: Final = 290
 """A run can start with 300 artifacts."""
-PACK_BYTES_MIN: Final = 1024**2
+PACK_BYTES_MIN: Final = 4 * 1024**2
 """A pack ends with the file that makes it this large, so that machines seldom need the same one."""
 PACK_BYTES_MAX: Final = 64 * 1024**2
 """Both sizes grow if there would be too many packs otherwise."""

@@ -4,10 +4,11 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.output import print_message
-from coterie.features.exec.outcome import LISTED_MAX, format_output, format_resume, print_some
-from coterie.features.items.records import Row
+from coterie.features.exec.outcome import format_output, format_resume
+from coterie.features.exec.shortened_lists import LISTED_MAX, print_some
 from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import format_count, truncate_to_line
+from coterie.formats.lists.records import Row
 from coterie.formats.map_progress import TEXT_CHARS_MAX
 from coterie_protocols.names import RUN_CHARS_SHOWN
 

@@ -1,8 +1,7 @@
 """Uploads the plan and the items of a list, and builds the jobs of its dispatcher and its pilots."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
-from typing import Final
+from dataclasses import replace
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from coterie.features.exec.invocation import STEP
@@ -11,7 +10,9 @@ from coterie.features.exec.options import Options
 from coterie.features.exec.tree import append_to_source
 from coterie.features.exec.uploads import Uploads
 from coterie.features.exec.workflow import CHECKOUT, JOB_MODULE, WorkflowBuilder
-from coterie.features.items.plan import (
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
+from coterie.formats.lists.pilots import DISPATCHER_STEP, Fleet, build_strategy
+from coterie.formats.lists.plan import (
     ADDED_RUNS_DEFAULT,
     GROUP_ITEMS_MAX,
     SCHEDULED_ARCHIVE,
@@ -22,24 +23,9 @@ from coterie.features.items.plan import (
     write_known_keys,
     write_plan,
 )
-from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_ACTION, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
-
-SPARE_PILOTS: Final = 16
-"""For machines that join, or that have been offline."""
-PILOTS_MAX: Final = 256
-
-
-@dataclass(frozen=True, slots=True)
-class Fleet:
-    """The machines that could run a list at its submission, and how many of its items they could run at once."""
-
-    machines: int
-    slots: int
-    reserves: bool
-    """Whether the list's labels ask for resources, so that each slot needs its own pilot."""
 
 
 def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
@@ -58,7 +44,7 @@ def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
         is_grouped=is_grouped,
         failures_max=int(limit.number) if limit and not limit.is_percentage else None,
         failures_percent=float(limit.number) if limit and limit.is_percentage else None,
-        reservations=fleet.slots if fleet.reserves else 0,
+        reservations=fleet.reservations,
         host_rate=options.host_rate or 0.0,
         can_add=options.can_add,
         items_max=options.max_items or (total + ADDED_RUNS_DEFAULT if options.can_add else 0),
@@ -88,11 +74,11 @@ def upload_list(
 
 
 def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet, *, is_crawl: bool) -> str:
-    """A broken machine fails only its own pilot. The dispatcher runs in the daemon, which ignores its step.
+    """A broken machine fails only its own pilot.
 
     Any list of lines may grow, but one gets more set-ups than it has items only if its options show that it `is_crawl`.
     """
-    dispatcher = builder.build_job([{"run": "echo 'this machine cannot dispatch items'; exit 1"}])
+    dispatcher = builder.build_job([DISPATCHER_STEP])
     dispatcher["runs-on"] = [label for label in dispatcher["runs-on"] if not parse_resource_label(label)]
     dispatcher["runs-on"].append(DISPATCHER_LABEL)
     step = builder.build_command("executor")
@@ -108,22 +94,5 @@ def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet, *, is_cra
     pilots["runs-on"].append(PILOT_LABEL)
     pilots["continue-on-error"] = True
     has_cheap_pilots = not builder.invocation.has_set_up and not fleet.reserves
-    count, window = _count_pilots(plan, most if has_cheap_pilots else expected, fleet)
-    pilots["strategy"] = {"fail-fast": False, "matrix": {"pilot": [f"{number + 1:03}" for number in range(count)]}}
-    if window < count:
-        pilots["strategy"]["max-parallel"] = window
+    pilots["strategy"] = build_strategy(plan, most if has_cheap_pilots else expected, fleet)
     return builder.encode({STEP: dispatcher, STEP + BATCH_SUFFIX: pilots})
-
-
-def _count_pilots(plan: Plan, items: int, fleet: Fleet) -> tuple[int, int]:
-    """Return how many pilots there are, and how many may run at once.
-
-    Even a single item needs one for each machine, in case the others cannot start it. But a machine should not be set
-    up, or reserve a GPU, unless it may get a try.
-    """
-    present = fleet.slots if fleet.reserves else fleet.machines
-    window = items * (1 + plan.retries)
-    count = min(PILOTS_MAX, max(present, min(window, present + SPARE_PILOTS)))
-    if fleet.reserves and plan.jobs:
-        window = min(window, plan.jobs)
-    return count, window

@@ -38,8 +38,8 @@ from coterie.features.items.messages import (
     Request,
     Welcome,
 )
-from coterie.features.items.plan import KNOWN_ITEMS_MAX, Item, Plan
-from coterie.features.items.records import Record, iter_records_untrusted
+from coterie.formats.lists.plan import KNOWN_ITEMS_MAX, Item, Plan
+from coterie.formats.lists.records import Record, iter_records_untrusted
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, TryLater
@@ -201,7 +201,15 @@ class Dispatcher:
             )
         else:
             _require_matching_verdicts(report, records)
-            results = self.ledger.report(claim, report.request, report.verdicts, report.running, trio.current_time())
+            results = self.ledger.report(
+                claim,
+                report.request,
+                report.verdicts,
+                report.running,
+                trio.current_time(),
+                delays=report.delays,
+                is_cut_short=report.is_cut_short,
+            )
         machine = self._node.members.get_name(session.member)
         added: list[str] = []
         for result in results:

@@ -16,9 +16,9 @@ from zipfile import BadZipFile, ZipFile
 from pydantic import TypeAdapter, ValidationError
 
 from coterie.features.items.done_record import compute_key
-from coterie.features.items.host_names import find_host
 from coterie.features.items.ledger.hosts import Hosts
-from coterie.features.items.plan import (
+from coterie.formats.lists.host_names import find_host
+from coterie.formats.lists.plan import (
     GROUP_ITEMS_MAX,
     ITEMS_MAX,
     ITEMS_MEMBER,
@@ -149,7 +149,7 @@ def _decode_plan(data: bytes) -> Plan:
         and all(number >= 0 for number in (plan.host_rate, plan.items_max, plan.added_shift, plan.finished_before))
         and 0 <= plan.tried <= plan.total
         and 0 <= (plan.failures_percent or 0) <= 100
-        and not (plan.is_grouped and (plan.can_add or plan.host_rate or plan.items_max))
+        and not (plan.is_grouped and (plan.can_add or plan.host_rate or plan.items_max or plan.is_at_most_once))
         and re.fullmatch(f"({STATE_NAME_PATTERN})?", plan.record_state)
         and all(number >= 0 for number in (plan.jobs, plan.rate, plan.retries, plan.batch_size))
         and (not plan.is_grouped or 1 <= plan.batch_size <= GROUP_ITEMS_MAX)

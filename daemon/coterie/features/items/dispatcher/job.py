@@ -24,14 +24,16 @@ from coterie.features.items.journal.committer import Committer
 from coterie.features.items.journal.journal import Journal
 from coterie.features.items.journal.manifest import Blob, Manifest
 from coterie.features.items.journal.stored import StoredJournals, list_workers
-from coterie.features.items.plan import name_list, name_manifest, name_rest
 from coterie.features.items.service import ItemsService
+from coterie.formats.generated_steps import LANES_OUTPUT
+from coterie.formats.lists.plan import name_list, name_manifest, name_rest
 from coterie.formats.map_progress import BatchProgress
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, TryLater
+from coterie_protocols.names import Cid
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.stimuli import TaskResult
 
@@ -55,10 +57,13 @@ class DispatcherJobs:
         run = self.journals.node.runs.get(task.run)
         if run is None:
             raise TryLater("the run is no longer known")
+        if not all(need.outputs.get(LANES_OUTPUT) for need in task.needs.values()):
+            return TaskResult("skipped", reason="there are no items")
         try:
             with translate_disk_errors(self.scratch), ExitStack() as files:
-                items = await self.read_items(await self._fetch_list(task, store), files)
-                return await _Attempt(self, run, task, items, log, store, files).run()
+                list_blob = await self._find_list(task, store)
+                items = await self.read_items(await store.fetch(list_blob), files)
+                return await _Attempt(self, run, task, list_blob, items, log, store, files).run()
         except BadMessage as error:
             return TaskResult("failure", reason=f"cannot read the list: {error}")
 
@@ -67,7 +72,7 @@ class DispatcherJobs:
             ItemList, archive, *files.enter_context(open_item_list_files(self.scratch))
         )
 
-    async def _fetch_list(self, task: StartTask, store: ArtifactStore) -> Path:
+    async def _find_list(self, task: StartTask, store: ArtifactStore) -> Cid:
         name = name_list(task.task)
         if not store.has_artifact(name) and task.source is not None:
             with NamedTemporaryFile(dir=self.scratch, prefix="upload-") as archive:
@@ -77,7 +82,7 @@ class DispatcherJobs:
         artifact = next((artifact for artifact in store.list_artifacts() if artifact.name == name), None)
         if artifact is None:
             raise BadMessage("the run has no items")
-        return await store.fetch(artifact.blob)
+        return artifact.blob
 
 
 @dataclass(slots=True)
@@ -85,6 +90,7 @@ class _Attempt:
     jobs: DispatcherJobs
     known_run: Run
     task: StartTask
+    list_blob: Cid
     items: ItemList
     log: LogWriter
     store: ArtifactStore
@@ -126,13 +132,17 @@ class _Attempt:
         saves = journals.open_saves(self.known_run, self.task.task, self.task.claim)
         warnings: list[str] = []
         journal = await journals.restore(self.known_run, self.task.task, saves, warnings.append)
+        if journal is not None and journal.manifest.list_blob != self.list_blob:
+            journal = None
         if journal is not None and journal.manifest.run_attempt != self.task.run_attempt:
             journal = await self._drop_lost(journal, warnings.append)
         rest = await self._apply_record(journal, warnings.append) if self.items.plan.record_state else None
         plan = self.items.plan
         if journal is None or journal.manifest.total - journal.manifest.added != plan.total:
-            manifest = Manifest(plan.total, self.task.run_attempt, listed=plan.total - plan.pending)
-            journal = Journal(replace(manifest, skipped=plan.skipped, items=rest))
+            manifest = Manifest(
+                plan.total, self.task.run_attempt, listed=plan.total - plan.pending, has_json_items=plan.has_json_items
+            )
+            journal = Journal(replace(manifest, skipped=plan.skipped, items=rest, list_blob=self.list_blob))
         await self._restore_added(journal)
         journal.take_over(self.task.claim, self.task.run_attempt)
         for warning in warnings:

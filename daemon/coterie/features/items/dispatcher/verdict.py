@@ -1,8 +1,8 @@
 """Says why a list has failed. That reason is also the text of its notification."""
 
 from coterie.features.items.journal.manifest import Manifest
-from coterie.features.items.plan import Plan
 from coterie.formats.humanize import format_count
+from coterie.formats.lists.plan import Plan
 
 
 def explain_failure(plan: Plan, manifest: Manifest) -> str:

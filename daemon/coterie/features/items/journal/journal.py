@@ -22,7 +22,7 @@ from coterie.features.items.journal.manifest import (
     iter_spans,
     merge_spans,
 )
-from coterie.features.items.records import Record, Row
+from coterie.formats.lists.records import Record, Row
 from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedItem
 from coterie_protocols.names import Cid
 
@@ -133,12 +133,13 @@ class Journal:
         repeated = build_spans(row.position for row in rows if row.is_repeated)
         manifest.repeated = list(merge_spans((*manifest.repeated, *repeated)))
         failed = [row for row in rows if row.error]
-        manifest.failures += map(_describe_failure, failed[: FAILURES_MAX - len(manifest.failures)])
+        described = failed[: FAILURES_MAX - len(manifest.failures)]
+        manifest.failures += (_describe_failure(row, is_json=manifest.has_json_items) for row in described)
         manifest.failed += len(failed)
         manifest.done += len(rows) - len(failed)
         for row in failed:
             _tally(manifest.errors, _generalize_error(row))
-            _tally(manifest.failed_on, row.machine)
+            _tally(manifest.failed_on, row.machine.encode(errors="replace").decode())
         added = sum(len(row.added) for row in rows)
         manifest.added += added
         manifest.total += added
@@ -216,7 +217,7 @@ def _generalize_error(row: Row) -> str:
     """An error often quotes its item."""
     error = row.error
     if len(row.masked_item) >= QUOTED_CHARS_MIN:
-        error = error.replace(row.masked_item, "{}")
+        error = error.replace(row.masked_item.strip('"'), "{}")
     return error.encode(errors="replace").decode()[:TEXT_CHARS_MAX]
 
 
@@ -226,6 +227,7 @@ def _tally(counts: dict[str, int], text: str) -> None:
     counts[text] = counts.get(text, 0) + 1
 
 
-def _describe_failure(row: Row) -> FailedItem:
+def _describe_failure(row: Row, *, is_json: bool) -> FailedItem:
     error = row.error.encode(errors="replace").decode()
-    return FailedItem(row.position, json.dumps(row.masked_item)[:TEXT_CHARS_MAX], error[:TEXT_CHARS_MAX])
+    item = row.masked_item.encode(errors="replace").decode() if is_json else json.dumps(row.masked_item)
+    return FailedItem(row.position, item[:TEXT_CHARS_MAX], error[:TEXT_CHARS_MAX])

@@ -11,8 +11,8 @@ from zipfile import BadZipFile, ZipFile, ZipInfo
 from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.cluster.repair.local_files import BlobCid
-from coterie.features.items.plan import KNOWN_ITEMS_MAX
-from coterie.features.items.records import Row
+from coterie.formats.lists.plan import KNOWN_ITEMS_MAX
+from coterie.formats.lists.records import Row
 from coterie.formats.map_progress import FailedItem
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
@@ -99,6 +99,9 @@ class Manifest:
     """The seconds that remained of each pause when this was committed."""
     items: Blob | None = None
     """The list of a schedule, without the items that its record had when the run began."""
+    list_blob: str = ""
+    """The artifact with the list. A rerun of the job that has computed it makes the results worthless."""
+    has_json_items: bool = False
     version: Literal[1] = 1
 
     def encode(self) -> bytes:

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import IO, Final
 from zipfile import BadZipFile, ZipFile, ZipInfo
 
-from coterie.features.items.records import (
+from coterie.formats.file_archive import add_entry, add_member, escape_name, iter_entries
+from coterie.formats.lists.records import (
     FAILED_STDOUT_MEMBER,
     STDOUT_MEMBER,
     Record,
@@ -21,7 +22,6 @@ from coterie.features.items.records import (
     decode_row_untrusted,
     parse_json_untrusted,
 )
-from coterie.formats.file_archive import add_entry, add_member, escape_name, iter_entries
 from coterie_protocols.errors import BadMessage
 
 ROWS_MEMBER: Final = "rows.json"

@@ -24,6 +24,8 @@ class Work:
     failures: tuple[Failure, ...] = ()
     is_suspect: bool = False
     """Whether it has to run alone on its pilot."""
+    first_granted_at: float = inf
+    """Of the first try that has failed."""
 
 
 @dataclass(slots=True)

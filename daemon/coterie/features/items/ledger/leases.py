@@ -13,6 +13,8 @@ class Try:
     is_last: bool
     is_skipped: bool = False
     """Whether it is to be recorded as killed without starting, because it has already cost its group a pilot."""
+    spent_s: float = 0.0
+    """How long ago the item's first failed try was granted, as far as this dispatcher knows."""
 
 
 class Step(StrEnum):

@@ -4,9 +4,10 @@ A *lane* is a place for one running try on a pilot. It requests a lease, reports
 
 Invariants, which `check_invariants` verifies:
 
-- Each item is in exactly one place: the backlog, a lease, the group of a lane, or it is finished.
+- Each item is in exactly one place: the backlog, a lease, the group of a lane, or it is finished or abandoned.
 - A try counts only if the ledger has its lease. Once a pilot has left, its items are leased again, and any late report
   is ignored. Each item is therefore accepted at most once.
+- With `plan.is_at_most_once`, an item whose try may have started, but has no verdict, is *abandoned* instead.
 - A lease is granted only while fewer than `plan.jobs` exist, and with a rate, it has a single try.
 - With `hosts`, no try is granted while its host is cooling.
 """
@@ -16,15 +17,16 @@ from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import ceil, inf
+from types import MappingProxyType
 from typing import Final
 
-from coterie.features.items.host_names import find_host
 from coterie.features.items.ledger.backlog import Backlog, Work
 from coterie.features.items.ledger.group import Group
 from coterie.features.items.ledger.hosts import LATENESS_S_MAX, Hosts
 from coterie.features.items.ledger.leases import Accepted, Lease, Step, Try, Verdict
 from coterie.features.items.ledger.machines import Failure, Machines
-from coterie.features.items.plan import Plan
+from coterie.formats.lists.host_names import find_host
+from coterie.formats.lists.plan import Plan
 from coterie.formats.retry_delays import compute_retry_delay
 
 LEASE_S: Final = 0.2
@@ -34,6 +36,7 @@ LANES_PER_SLOT_MAX: Final = 128
 WAITING_LANES_PER_SLOT: Final = 8
 """The default with a host rate, whose items mostly wait for servers."""
 PAUSE_S_MAX: Final = 3600.0
+_NO_DELAYS: Final = MappingProxyType[int, float]({})
 _FORGOTTEN: Final = Failure("", -1)
 """A failure that only an earlier dispatcher has seen."""
 
@@ -112,6 +115,7 @@ class Ledger:
         """The pilot that gets no other items, so that it becomes idle for the suspects."""
         self._killers: set[int] = set()
         """The items of unfinished groups that have used up their tries by killing a pilot."""
+        self._abandoned: dict[int, Work] = {}
         self.machines = Machines()
         self.failed_count = failed_count
 
@@ -126,7 +130,8 @@ class Ledger:
 
     @property
     def is_complete(self) -> bool:
-        return not self._unfinished_count
+        """Whether no item is left to run."""
+        return self._unfinished_count == len(self._abandoned)
 
     @property
     def has_too_many_failures(self) -> bool:
@@ -196,7 +201,7 @@ class Ledger:
     def _withdraw(self, attempt: Try) -> Work | None:
         if not 0 <= attempt.position < self.total or not 1 <= attempt.number <= self._plan.retries + 1:
             return None
-        work = self._backlog.withdraw(attempt.position, attempt.number)
+        work = self._abandoned.pop(attempt.position, None) or self._backlog.withdraw(attempt.position, attempt.number)
         if work is not None:
             work.failures += (_FORGOTTEN,) * (attempt.number - 1 - len(work.failures))
         return work
@@ -207,6 +212,13 @@ class Ledger:
             return
         self._lease_count -= len(pilot.held)
         for work in pilot.iter_work():
+            self._lose(work)
+
+    def _lose(self, work: Work) -> None:
+        """Take back an item whose try may have started."""
+        if self._plan.is_at_most_once:
+            self._abandoned[work.position] = work
+        else:
             self._backlog.put(work, -inf)
 
     def disconnect(self, claim: str) -> None:
@@ -326,7 +338,7 @@ class Ledger:
         return None
 
     def _grant(self, pilot: _Pilot, lane: int, taken: list[Work], step: Step, now: float) -> Lease:
-        tries = tuple(map(self._build_try, taken))
+        tries = tuple(self._build_try(work, now) for work in taken)
         is_near_end = step in (Step.SEPARATE, Step.CLOSE_GROUP) and len(self._backlog) <= self._lease_count
         lease = Lease(pilot.requests.pop(lane), lane, tries, step, is_near_end)
         held = self._hold(pilot, lease, taken, now)
@@ -335,10 +347,12 @@ class Ledger:
             self._last_start = held
         return lease
 
-    def _build_try(self, work: Work) -> Try:
+    def _build_try(self, work: Work, now: float = -inf) -> Try:
         is_skipped = work.position in self._killers
         number = self._plan.retries + 1 if is_skipped else len(work.failures) + 1
-        return Try(work.position, number, number > self._plan.retries, is_skipped)
+        return Try(
+            work.position, number, number > self._plan.retries, is_skipped, max(0.0, now - work.first_granted_at)
+        )
 
     def _hold(self, pilot: _Pilot, lease: Lease, taken: Iterable[Work], now: float) -> _Held:
         held = pilot.held[lease.request] = _Held(lease, {work.position: work for work in taken}, now)
@@ -374,11 +388,20 @@ class Ledger:
             self.pause("" if self._hosts is None else self._hosts.get_name(position), pauses[position], now)
 
     def report(
-        self, claim: str, request: int, verdicts: Mapping[int, Verdict], running: int | None, now: float
+        self,
+        claim: str,
+        request: int,
+        verdicts: Mapping[int, Verdict],
+        running: int | None,
+        now: float,
+        *,
+        delays: Mapping[int, float] = _NO_DELAYS,
+        is_cut_short: bool = False,
     ) -> list[Accepted]:
         """Apply the verdicts on tries of a lease, by position, and return the items that thereby have their results.
 
-        The lease ends unless an item is still `running`. All its other items were not started.
+        The lease ends unless an item is still `running`. All its other items were not started, unless it
+        `is_cut_short`. `delays` has the seconds until the retries of failed tries that have chosen their own.
         """
         pilot = self._pilots[claim]
         held = pilot.held.get(request)
@@ -397,8 +420,13 @@ class Ledger:
         if held.lease.step is not Step.SEPARATE:
             return self._report_on_group(pilot, held, ended, unstarted, now)
         for work in unstarted:
-            self._backlog.put(work, -inf)
-        results = (self._judge(pilot, work, verdict, now) for work, verdict in ended)
+            if is_cut_short:
+                self._lose(work)
+            else:
+                self._backlog.put(work, -inf)
+        for work, _ in ended:
+            work.first_granted_at = min(work.first_granted_at, held.granted_at)
+        results = (self._judge(pilot, work, verdict, now, delays.get(work.position)) for work, verdict in ended)
         return [result for result in results if result is not None]
 
     def _resize_leases(self, pilot: _Pilot, count: int, took_s: float) -> None:
@@ -406,17 +434,17 @@ class Ledger:
         expected = count * LEASE_S / max(took_s, 1e-6)
         pilot.lease_size = max(1, min(round(expected), 4 * pilot.lease_size, LEASE_ITEMS_MAX))
 
-    def _judge(self, pilot: _Pilot, work: Work, verdict: Verdict, now: float) -> Accepted | None:
+    def _judge(self, pilot: _Pilot, work: Work, verdict: Verdict, now: float, delay_s: float | None) -> Accepted | None:
         work.is_suspect = verdict is Verdict.KILLED_WITH_OTHERS
         if work.is_suspect:
-            self._backlog.put(work, now)
+            self._lose(work)
             return None
         tries = len(work.failures) + 1
         if verdict is Verdict.SUCCEEDED:
             self.machines.record_success(pilot.machine, work.failures, now)
         elif tries <= self._plan.retries and verdict is not Verdict.FINAL:
             work.failures += (self.machines.record_failure(pilot.machine),)
-            self._backlog.put(work, now + compute_retry_delay(tries))
+            self._backlog.put(work, now + (compute_retry_delay(tries) if delay_s is None else delay_s))
             return None
         else:
             self.failed_count += 1
@@ -469,6 +497,7 @@ class Ledger:
     def check_invariants(self) -> None:
         """Raise AssertionError. This takes linear time, and is meant for tests."""
         taken = [work.position for pilot in self._pilots.values() for work in pilot.iter_work()]
+        taken += self._abandoned
         for position in range(self.total):
             head = position - position % self._group_size
             places = self._is_finished[position] + (head in self._backlog) + taken.count(head)

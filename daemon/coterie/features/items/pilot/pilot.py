@@ -29,9 +29,9 @@ from coterie.features.items.messages import (
 from coterie.features.items.pilot.executor import CannotStartItems, Executor, ExecutorKilled, NeedsSerialPilot
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.pilot.slots import LentSlots, Permit, SlotPool, Tenant
-from coterie.features.items.plan import Item
-from coterie.features.items.records import Record, Row
 from coterie.features.items.service import ItemsService
+from coterie.formats.lists.plan import Item
+from coterie.formats.lists.records import Record, Row
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Saved
@@ -310,6 +310,7 @@ class Pilot:
         try:
             await self._executor.run_lease(progress, self._reports, stops_at_failure=self._welcome.stops_at_failure)
         except (CannotStartItems, UserError) as error:
+            progress.is_cut_short = True
             self._leave(error)
         except NeedsSerialPilot:
             self._services.serial_runs.put(self._assignment.run.id, True)
@@ -343,6 +344,7 @@ class Pilot:
         except UserError as error:
             progress.verdicts = {}
             progress.records = []
+            progress.is_cut_short = True
             self._leave(error)
         finally:
             self._copying.release()

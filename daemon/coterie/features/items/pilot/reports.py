@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from coterie.features.items.ledger.leases import Lease, Step, Verdict
 from coterie.features.items.messages import Notice, Outbox, Report, Request
-from coterie.features.items.records import Record
+from coterie.formats.lists.records import Record
 
 
 @dataclass(slots=True)
@@ -20,6 +20,9 @@ class Progress:
     verdicts: dict[int, Verdict] = field(default_factory=dict[int, Verdict])
     records: list[Record] = field(default_factory=list[Record])
     pauses: dict[int, float] = field(default_factory=dict[int, float])
+    delays: dict[int, float] = field(default_factory=dict[int, float])
+    is_cut_short: bool = False
+    """Whether tries that have no verdict may have started."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,13 +65,23 @@ class Reports:
         lease = progress.lease
         self._serial += 1
         closes_group = lease.step is Step.CLOSE_GROUP and bool(progress.records)
-        report = Report(self._serial, lease.request, progress.verdicts, running, closes_group, progress.pauses)
+        report = Report(
+            self._serial,
+            lease.request,
+            progress.verdicts,
+            running,
+            closes_group,
+            progress.pauses,
+            progress.delays,
+            progress.is_cut_short,
+        )
         data = b"".join(record.encode() for record in progress.records)
         self._uncommitted.append(_Sent(lease, report, data))
         self.outbox.put(report, data)
         progress.verdicts = {}
         progress.records = []
         progress.pauses = {}
+        progress.delays = {}
         progress.unreported &= {running}
         if running is None:
             del self.active[lease.request]

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,14 +10,16 @@ import trio
 
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.files.exchange import UnexpectedFile
-from coterie.features.items.executor_frames import INLINE_BYTES_MAX, FromExecutor, ToExecutor
-from coterie.features.items.ledger.leases import Verdict
+from coterie.engine.retry import DELAY_S_MAX
+from coterie.features.items.ledger.leases import Try, Verdict
 from coterie.features.items.ledger.ledger import PAUSE_S_MAX
 from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, NeedsSerialPilot
 from coterie.features.items.pilot.reports import Progress, Reports
-from coterie.features.items.plan import Item, Piece, name_pack
-from coterie.features.items.records import (
+from coterie.formats.file_archive import CHUNK_BYTES
+from coterie.formats.lists.executor_frames import INLINE_BYTES_MAX, FromExecutor, ToExecutor
+from coterie.formats.lists.plan import Item, Piece, name_pack
+from coterie.formats.lists.records import (
     Part,
     Record,
     Row,
@@ -26,7 +28,6 @@ from coterie.features.items.records import (
     encode_frame,
     parse_json_untrusted,
 )
-from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.system.disk import mark_used
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.names import Cid
@@ -36,6 +37,7 @@ TOPICS_MAX: Final = 16
 LEASE_BYTES_MAX: Final = 64 * INLINE_BYTES_MAX
 EXIT_WAIT_S_MAX: Final = 15.0
 """How long a lane whose socket has closed waits to learn why."""
+_TRY_FIELDS: Final = tuple(field.name for field in fields(Try))
 _PART_NAME: Final = re.compile(r"results-[0-9a-f]{32}")
 _MALFORMED: Final = (BadMessage, KeyError, TypeError, ValueError, OverflowError, UnexpectedFile)
 
@@ -196,6 +198,8 @@ class SandboxedExecutor:
             progress.verdicts[position] = Verdict.FINAL
         if has_failed and frame["pause_s"] > 0:
             progress.pauses[position] = min(float(frame["pause_s"]), PAUSE_S_MAX)
+        if has_failed and frame.get("delay_s", -1) >= 0:
+            progress.delays[position] = min(float(frame["delay_s"]), DELAY_S_MAX)
         if frame["row"] is not None:
             row, data = decode_record_untrusted(frame["row"], data)
             if row.parts:
@@ -232,10 +236,11 @@ def _get_leased_position(progress: Progress, frame: dict[str, Any]) -> int:
 
 def _describe_lease(progress: Progress) -> dict[str, object]:
     lease = progress.lease
-    tries = [
-        {"position": item.position, "is_last": item.is_last, "is_skipped": item.is_skipped} for item in lease.tries
-    ]
-    return {"tries": tries, "step": lease.step, "is_near_end": lease.is_near_end}
+    return {
+        "tries": [{name: getattr(attempt, name) for name in _TRY_FIELDS} for attempt in lease.tries],
+        "step": lease.step,
+        "is_near_end": lease.is_near_end,
+    }
 
 
 def _iter_pieces(lines: list[bytes]) -> Iterator[Piece]:

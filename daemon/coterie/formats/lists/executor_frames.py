@@ -14,6 +14,10 @@ the pilot `is_serial`, and among how many `items_at_once` the job's CPUs are div
 INLINE_BYTES_MAX: Final = 1024**2
 INLINE_FILES_MAX: Final = 100
 """A larger output travels as an archive."""
+GIVE_BACK_S: Final = 0.3
+"""A lease that has taken this long starts no further try, because another lane may be free."""
+LEASE_BYTES_MAX: Final = 4 * INLINE_BYTES_MAX
+"""Nor does one that has returned this much."""
 
 
 class ToExecutor(StrEnum):
@@ -39,7 +43,7 @@ class FromExecutor(StrEnum):
     ENDED = "ended"
     """The try of `position` has ended, and `has_failed` or not. Its `row` and output are here if they are small.
 
-    A failed try can have asked for `pause_s`, or said that it `is_final`.
+    A failed try can have asked for `pause_s`, chosen the `delay_s` of its retry, or said that it `is_final`.
     """
     SLOW = "slow"
     """The try of `position` is still running, and no later one of its lease will start."""

@@ -14,7 +14,7 @@ def find_host(item: str) -> str:
     The port does not count. All items without a host share the empty name.
     """
     _, has_scheme, rest = item.partition("://")
-    [authority, *_] = _AUTHORITY.findall(rest if has_scheme else item.lstrip())
+    [authority, *_] = _AUTHORITY.findall(rest if has_scheme else item.lstrip().lstrip('"'))
     address = authority.rpartition("@")[2]
     name = address[: address.find("]") + 1] if address.startswith("[") else address.partition(":")[0]
     name = name.lower().rstrip(".")[:HOST_CHARS_MAX].encode(errors="replace").decode()

@@ -1,6 +1,6 @@
 """What a submitter tells the jobs of a list. Submitted runs contain these names, so they are part of the wire format.
 
-Commands import this module, so it depends only on the standard library.
+Commands import this module, so it must load quickly.
 """
 
 import json
@@ -8,6 +8,8 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from typing import Any, Final, NamedTuple
 from zipfile import ZipFile, ZipInfo
+
+from coterie_protocols.names import DISPATCH_SUFFIX
 
 VERSION: Final = 1
 """Of the plan, and thereby of the items, the records, the journal and the messages."""
@@ -66,6 +68,10 @@ class Plan:
     """How many other items earlier runs have finished."""
     record_state: str = ""
     """The named state with the record of a schedule."""
+    is_at_most_once: bool = False
+    """Whether an item that may have started on a lost pilot stays unfinished."""
+    has_json_items: bool = False
+    """Whether the text of each item is JSON, as in a map."""
     version: int = VERSION
 
     def count_allowed_failures(self, total: int) -> int | None:
@@ -148,7 +154,7 @@ def write_plan(archive: ZipFile, plan: Plan) -> None:
 
 def name_list(job: str) -> str:
     """Return the name of the artifact with the plan and the items of the dispatcher `job`."""
-    return f"{job}.items"
+    return f"{job.removesuffix(DISPATCH_SUFFIX)}.items"
 
 
 def name_rest(job: str) -> str:

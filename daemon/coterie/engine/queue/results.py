@@ -1,16 +1,13 @@
 """Returns the output of a lane's tries to the pilot: in a record if it is small, and otherwise in an archive."""
 
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Final
 from zipfile import ZipFile, ZipInfo
 
-from coterie.features.exec.executor.connection import Connection
-from coterie.features.exec.job.error_lines import write_log
-from coterie.features.items.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, FromExecutor
-from coterie.features.items.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, Record, Row
+from coterie.engine.queue.connection import Connection
 from coterie.formats.file_archive import (
     CHUNK_BYTES,
     PartWriter,
@@ -20,6 +17,8 @@ from coterie.formats.file_archive import (
     add_member,
     describe_unreturned,
 )
+from coterie.formats.lists.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, FromExecutor
+from coterie.formats.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, Record, Row
 
 PROBLEMS_SHOWN_MAX: Final = 3
 
@@ -27,7 +26,10 @@ PROBLEMS_SHOWN_MAX: Final = 3
 class Results:
     """Collects the tries whose output goes into one archive. The methods raise OSError or PilotGone."""
 
-    def __init__(self, connection: Connection, exchange: Path, part_bytes: int, temporary: Path) -> None:
+    def __init__(
+        self, connection: Connection, exchange: Path, part_bytes: int, temporary: Path, log: Callable[[str], None]
+    ) -> None:
+        self._log = log
         self._connection = connection
         self._exchange = exchange
         self._part_bytes = part_bytes
@@ -56,7 +58,7 @@ class Results:
         data = b"".join(contents)
         if len(data) != size:  # a file is unreadable or has changed, and the archive will say which
             return None
-        return Record(_add_problems(row, scan.problems)._replace(files=tuple(scan.entries)), data)
+        return Record(self._add_problems(row, scan.problems)._replace(files=tuple(scan.entries)), data)
 
     def send_archive(self, directory: Path, scan: Scan) -> list[Row]:
         """Send all tries with the files of `scan`, and return their rows. A problem with a file fails the last."""
@@ -71,7 +73,7 @@ class Results:
                 except UnreadableContent as error:
                     problems.append(describe_unreturned(entry.name, str(error)))
             last, offset = self._tries.pop()
-            self._tries.append((_add_problems(last, problems), offset))
+            self._tries.append((self._add_problems(last, problems), offset))
             rows = [row for member in (STDOUT_MEMBER, FAILED_STDOUT_MEMBER) for row in self._add(archive, member)]
         rows.sort(key=lambda row: row.position)
         rows[0] = rows[0]._replace(has_archived_files=True)
@@ -92,6 +94,13 @@ class Results:
         for start in range(offset, offset + size, CHUNK_BYTES):
             yield os.pread(self.stdout.fileno(), min(CHUNK_BYTES, offset + size - start), start)
 
+    def _add_problems(self, row: Row, problems: Sequence[str]) -> Row:
+        if not problems:
+            return row
+        for problem in problems:
+            self._log(problem)
+        return row._replace(error=". ".join(filter(None, (row.error, *problems[:PROBLEMS_SHOWN_MAX]))))
+
     def _name_part(self) -> Path:
         return self._exchange / f"results-{os.urandom(16).hex()}"
 
@@ -106,11 +115,3 @@ def _read_start(path: Path, size: int) -> bytes:
             return file.read(size) or b""
     except OSError:
         return b""
-
-
-def _add_problems(row: Row, problems: Sequence[str]) -> Row:
-    if not problems:
-        return row
-    for problem in problems:
-        write_log(problem)
-    return row._replace(error=". ".join(filter(None, (row.error, *problems[:PROBLEMS_SHOWN_MAX]))))

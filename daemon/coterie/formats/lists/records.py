@@ -57,6 +57,8 @@ class Row(NamedTuple):
     """If it has failed, the item as logs and run links may show it."""
     added: tuple[str, ...] = ()
     """The items that it adds. The dispatcher keeps only the new ones."""
+    stdout_copy: str = ""
+    """Can repeat a short standard output that is in an archive, for readers that do not need the files."""
 
     # The dispatcher adds the rest.
     machine: str = ""
@@ -95,7 +97,7 @@ class Row(NamedTuple):
 
 
 _ROW_TYPES: Final = (
-    *(int, str, int, str, int, int, int, list, list, int, bool, str, list),
+    *(int, str, int, str, int, int, int, list, list, int, bool, str, list, str),
     *(str, int, int, bool, bool, int, bool, bool, int, str),
 )
 _ENTRY_TYPES: Final = (str, int, int, int)

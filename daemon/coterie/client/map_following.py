@@ -1,0 +1,134 @@
+"""Yields the results of `Client.map` as they are committed."""
+
+import atexit
+import inspect
+import json
+import sys
+import warnings
+import weakref
+from collections.abc import Generator, Iterator
+from contextlib import closing
+from tempfile import TemporaryFile
+from typing import Any
+
+from coterie.client.calls.client import Client
+from coterie.client.item_failure import build_item_failure
+from coterie.client.list_source import DaemonList
+from coterie.client.map_submission import SubmittedMap
+from coterie.client.received_values import ValueReceiver
+from coterie.client.run import Run
+from coterie.client.run_results import ResultReader
+from coterie.engine.queue.item_results import parse_failure
+from coterie.formats.lines import strip_control_characters
+from coterie.formats.lists.reading import ListReader, OutputReader
+from coterie.formats.lists.records import Record
+from coterie_protocols.errors import UserError
+
+
+class _ProgressLine:
+    """It is visible only while the map waits, so that it does not mix with what the caller prints."""
+
+    def __init__(self) -> None:
+        self._is_terminal = sys.stderr is not None and sys.stderr.isatty()
+        self._is_shown = False
+
+    def show(self, calls: Client, run: str) -> None:
+        if self._is_terminal:
+            [view] = calls.run(run)["maps"]
+            summary = strip_control_characters(view["summary"] or view["status"])
+            self._write(f"\x1b[?7l{view['id']}: {summary}\x1b[?7h")  # a line that wraps could not be erased
+            self._is_shown = True
+
+    def clear(self) -> None:
+        if self._is_shown:
+            self._write("")
+            self._is_shown = False
+
+    def _write(self, text: str) -> None:
+        sys.stderr.write(f"\r\x1b[K{text}")
+        sys.stderr.flush()
+
+
+def _close_if_alive(reference: "weakref.ref[Generator[Any]]") -> None:
+    results = reference()
+    if results is not None and inspect.getgeneratorstate(results) == inspect.GEN_SUSPENDED:
+        results.close()
+
+
+class MapFollower:
+    def __init__(self, calls: Client, submitted: SubmittedMap, *, returns_exceptions: bool) -> None:
+        self._calls = calls
+        self._map = submitted
+        self._returns_exceptions = returns_exceptions
+        self._source = DaemonList(calls, submitted.run, submitted.job)
+        self._archives = ResultReader(calls, submitted.run).archives
+        self._receiver = ValueReceiver(self._archives, submitted.classes)
+        self._progress = _ProgressLine()
+        self._count = 0
+        """Of the results that have been yielded."""
+
+    def start(self) -> Iterator[Any]:
+        """An iterator in a global variable would otherwise be closed only when no request can be made any more."""
+        results = self._iter_results()
+        atexit.register(_close_if_alive, weakref.ref(results))
+        return results
+
+    def _iter_results(self) -> Generator[Any]:
+        """Cancel the run if the caller stops early, as at Ctrl-C, or if an item raises."""
+        with TemporaryFile() as spool, closing(OutputReader(self._source)) as outputs:
+            reader = ListReader(self._source, spool, self._warn)
+            try:
+                for record in self._iter_records(reader):
+                    yield self._decode(record, b"".join(outputs.iter_stdout(record)))
+            finally:
+                self._progress.clear()
+                if not reader.has_ended and reader.header["done"] + reader.header["failed"] < len(self._map.inputs):
+                    self._cancel()
+        reader.require_unchanged("discard the results, and map the items again")
+        if self._count < len(self._map.inputs):
+            raise self._explain_end()
+
+    def _iter_records(self, reader: ListReader) -> Iterator[Record]:
+        while not reader.has_ended:
+            self._progress.show(self._calls, self._map.run)
+            records = reader.read(follows=True)
+            self._progress.clear()
+            for record in records:
+                self._count += 1
+                yield record
+
+    def _decode(self, record: Record, data: bytes) -> Any:
+        row = record.row
+        if not row.error:
+            if row.files or row.parts:
+                self._archives.add_record(self._map.job, record)
+            document = json.loads(data)
+            return self._receiver.decode(document) if b"$python:" in data else document
+        if self._map.is_tolerant and not self._returns_exceptions:
+            return None
+        inputs = self._map.inputs
+        failure = build_item_failure(row.position, inputs[row.position], row.machine, row.error, parse_failure(data))
+        if self._returns_exceptions:
+            return failure
+        raise failure
+
+    def _warn(self, notice: str) -> None:
+        self._progress.clear()
+        warnings.warn(strip_control_characters(notice), stacklevel=1)
+
+    def _cancel(self) -> None:
+        try:
+            self._calls.cancel(self._map.run, "the caller of the map has stopped")
+        except UserError as error:
+            if not Run(self._calls, self._calls.run(self._map.run)).done:
+                warnings.warn(f"cannot cancel the run {self._map.run}: {error}", stacklevel=1)
+
+    def _explain_end(self) -> UserError:
+        run = self._calls.run(self._map.run)
+        dispatcher = next(job for job in run["jobs"] if job["id"] == self._map.job)
+        reason = dispatcher["outputs"].get("problem") or dispatcher["reason"] or dispatcher["status"]
+        problem = f"the map has ended after {self._count} of {len(self._map.inputs)} items: {reason}"
+        return UserError(
+            strip_control_characters(problem),
+            f"for the log, run: coterie logs {self._map.run}",
+        )

@@ -1,0 +1,140 @@
+"""The program that the pilots of a map start: `python -m coterie.engine.queue.executor`.
+
+It has one engine, whose workers last as long as the pilot. Runs contain this module's name, so it must not change.
+"""
+
+import gc
+import json
+import os
+import signal
+import sys
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any, cast
+
+import anyio
+
+from coterie.engine.distributed.job import JobAssignment, StepPrinter, read_assignment
+from coterie.engine.distributed.job_engine import run_step
+from coterie.engine.distributed.runner_commands import print_line
+from coterie.engine.executor.host import ExecutionHost
+from coterie.engine.failures import StepFailed
+from coterie.engine.functions.runner_socket import FIRST_RUN_VARIABLE, ask_runner
+from coterie.engine.queue.connection import Connection, PilotGone
+from coterie.engine.queue.item_calls import ItemCalls
+from coterie.engine.queue.lane import Lane
+from coterie.engine.queue.results import Results
+from coterie.engine.queue.thread_limits import limit_threads
+from coterie.engine.queue.workspaces import Workspaces
+from coterie.engine.retry import NO_RETRY
+from coterie.engine.steps.executor import Services, StepCall
+from coterie.engine.steps.map import MapConfig, MapExecutor
+from coterie.formats.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
+from coterie.system.exception_groups import flatten_exceptions
+from coterie_protocols.errors import UserError
+
+
+class _LaneServer(MapExecutor):
+    """Takes the place of the map's expansion, and returns only once the pilot has gone."""
+
+    def __init__(self, work: JobAssignment, address: Path, settings: dict[str, Any], services: Services) -> None:
+        super().__init__(services)
+        self._work = work
+        self._address = address
+        self._settings = settings
+        self._warnings: list[str] = []
+
+    async def execute(self, call: StepCall[MapConfig]) -> Any:
+        host = cast("ExecutionHost", self.services)
+        printer = cast("StepPrinter", host.core.output)
+        printer.add_mask = lambda text: ask_runner("add-mask", text=text)
+        self._warnings = printer.warnings
+        work = self._work
+        workspaces = Workspaces(work.checkout, work.temporary, self._settings["items_at_once"])
+        calls = ItemCalls(host, host.submissions.live[call.context.execution_id], work.step, work.outbox, workspaces)
+        control = Connection(self._address)
+        try:
+            async with anyio.create_task_group() as tasks:
+                await self._set_up(calls, control)
+                while True:
+                    await anyio.to_thread.run_sync(control.receive, abandon_on_cancel=True)
+                    tasks.start_soon(self._serve, calls, Connection(self._address))
+        except* PilotGone:
+            print_line("The map needs this machine no longer.")
+
+    async def _set_up(self, calls: ItemCalls, control: Connection) -> None:
+        """A machine that cannot import the function takes no items."""
+
+        async def load() -> None:
+            with calls.workspaces.use():
+                await calls.ensure_worker()
+
+        problem = ""
+        try:
+            async with anyio.create_task_group() as tasks:
+                for _ in range(self._settings["items_at_once"]):
+                    tasks.start_soon(load)
+        except* StepFailed as errors:
+            problem = self._describe(errors)
+        if problem:
+            control.send(FromExecutor.UNABLE, reason=problem)
+        else:
+            control.send(FromExecutor.READY)
+
+    async def _serve(self, calls: ItemCalls, connection: Connection) -> None:
+        exchange = Path(self._settings["exchange"])
+        results = Results(connection, exchange, self._settings["part_bytes"], self._work.temporary, print_line)
+        for warning in self._warnings:
+            connection.send(FromExecutor.NOTICE, topic=warning, text=warning)
+        try:
+            await Lane(calls, connection, results).serve()
+        except* (StepFailed, UserError, OSError) as errors:
+            connection.send(FromExecutor.UNABLE, reason=self._describe(errors))
+
+    def _describe(self, errors: BaseExceptionGroup[BaseException]) -> str:
+        failure = cast("ExecutionHost", self.services).core.classify(next(iter(flatten_exceptions(errors))))
+        print_line(failure.detail)
+        hint = "; list the missing package in `requirements`" if "No module named" in failure.message else ""
+        return failure.summary + hint
+
+
+def _prepare_work() -> JobAssignment:
+    work = read_assignment({**os.environ, "GITHUB_OUTPUT": os.devnull}, Path.cwd())
+    step = next(step for step in work.spec.steps if step.id == work.step)
+    server = replace(step, config={"items": [], "step": step.config["step"]}, if_="")
+    server = replace(server, timeout_s=None, total_timeout_s=None, heartbeat_timeout_s=None, retry=NO_RETRY)
+    steps = tuple(server if other is step else other for other in work.spec.steps)
+    # Idempotency keys begin with the execution's ID, which must therefore be the same in reruns.
+    return replace(work, spec=replace(work.spec, steps=steps), run=work.env[FIRST_RUN_VARIABLE], attempt=1)
+
+
+async def _run(work: JobAssignment, address: Path, settings: dict[str, Any]) -> None:
+    async def stop_on_signal() -> None:
+        with anyio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            async for _ in signals:
+                tasks.cancel_scope.cancel()
+
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(stop_on_signal)
+        report = await run_step(work, partial(_LaneServer, work, address, settings))
+        if report.error:
+            raise UserError(report.error)
+        tasks.cancel_scope.cancel()
+
+
+def main() -> None:
+    cast("Any", sys.stdout).reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)
+    address = Path(os.environ.pop(SOCKET_VARIABLE))
+    settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
+    limit_threads(settings["items_at_once"])
+    try:
+        anyio.run(_run, _prepare_work(), address, settings)
+    except* UserError as errors:
+        Connection(address).send(FromExecutor.UNABLE, reason=str(next(iter(flatten_exceptions(errors)))))
+    os._exit(0)  # the threads of the lanes still wait for leases
+
+
+if __name__ == "__main__":
+    gc.freeze()
+    main()

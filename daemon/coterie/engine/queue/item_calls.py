@@ -1,0 +1,112 @@
+"""Runs single attempts of a map's nested step in an engine. The ledger decides when, and the engine how."""
+
+import json
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import cast
+
+import anyio
+
+from coterie.engine.executor.clock import MS
+from coterie.engine.executor.host import ExecutionHost
+from coterie.engine.executor.pacing import Pacer
+from coterie.engine.executor.state import AttemptFailed, AttemptReturned, ExecutionState, RunningStep
+from coterie.engine.failures import StepFailed
+from coterie.engine.functions.file import INDEX_PLACEHOLDER
+from coterie.engine.functions.objects import STORED, read_stored
+from coterie.engine.functions.worker_pool import FunctionWorkerPool
+from coterie.engine.model import Json, StepSpec
+from coterie.engine.queue.workspaces import Workspaces
+from coterie.engine.steps.process import ProcessExecutor
+from coterie.engine.templates import is_fixed
+from coterie.formats.lists.plan import ITEMS_MAX
+
+
+class _LedgersPace(Pacer):
+    """Delays nothing. As in a batch, the timeouts of an item begin only after its worker's import."""
+
+    async def wait(self, step: StepSpec, host: str = "") -> None:
+        """The lease was the item's turn."""
+
+    def pause(self, step: StepSpec, seconds: float, host: str = "") -> None:
+        """The lane reports it."""
+
+
+class ItemCalls:
+    """The map `step` of the execution `live` must be running, and must not have expanded.
+
+    The methods that load or run something need a workspace.
+    """
+
+    def __init__(
+        self, host: ExecutionHost, live: ExecutionState, step: str, outbox: Path, workspaces: Workspaces
+    ) -> None:
+        host.submissions.directories = self.workspaces = workspaces
+        self._host = host
+        self._live = live
+        self._outbox = str(outbox)
+        self._first = len(live.spec.steps)
+        self._items: list[Json] = [None] * ITEMS_MAX
+        """Only those that are running are set."""
+        self._ends: dict[int, anyio.Event] = {}
+        live.pacer = _LedgersPace(is_batch=True)
+        live.steps.expand(live.steps.position(step), self._first, self._items)
+        child = live.steps.spec(self._first)
+        self.is_paced = bool(child.rate or child.host_rate)
+        self._can_load = child.type == "process" and "function" in child.config and is_fixed(child.config)
+
+    def now_ms(self) -> int:
+        return self._live.clock.now_ms()
+
+    def name_item(self, index: int) -> str:
+        return self._live.steps.id(self._first + index)
+
+    async def ensure_worker(self) -> bool:
+        """Load the function in a new worker unless one is idle, and return whether that was so. Raise StepFailed."""
+        pool = await self._host.resources.get(FunctionWorkerPool)
+        if not self._can_load or pool.has_idle(self.workspaces.source_dir(self._live.record)):
+            return False
+        executor = cast("ProcessExecutor", self._host.get_executor("process"))
+        await executor.load(self._host.build_first_call(self._live, self._first))
+        return True
+
+    @asynccontextmanager
+    async def reserve(self, index: int) -> AsyncGenerator[Path]:
+        """Yield the directory of the item's files. After a failover, two lanes can have the same item."""
+        while index in self._ends:
+            await self._ends[index].wait()
+        self._ends[index] = anyio.Event()
+        try:
+            yield Path(self._outbox.replace(INDEX_PLACEHOLDER, str(index)))
+        finally:
+            self._items[index] = None
+            self._ends.pop(index).set()
+
+    async def run(self, index: int, text: str, number: int, spent_s: float) -> bytes | AttemptFailed:
+        """Return the JSON of the result. Raise UserError if the item is in an artifact that is unavailable."""
+        item = json.loads(text)
+        if isinstance(item, dict) and STORED in item:
+            item = json.loads(await anyio.to_thread.run_sync(read_stored, *item[STORED]))
+        self._items[index] = item
+        try:
+            return await self._run_attempt(self._first + index, number, spent_s)
+        except StepFailed as error:  # from its condition or its result, so a retry would not help
+            return AttemptFailed(self._host.core.classify(error), None)
+
+    async def _run_attempt(self, position: int, number: int, spent_s: float) -> bytes | AttemptFailed:
+        live = self._live
+        step = live.steps.spec(position)
+        if step.if_ and not self._host.evaluate_condition(live, position, step.if_):
+            return b"null"
+        now_ms = self.now_ms()
+        running = live.running[position] = RunningStep(position, step, number, number - 1, now_ms, now_ms)
+        live.first_attempt_ms[position] = now_ms - round(MS * spent_s)
+        try:
+            result = await self._host.run_attempt(live, running)
+        finally:
+            del live.running[position], live.first_attempt_ms[position]
+        if isinstance(result, AttemptFailed):
+            return result
+        assert isinstance(result, AttemptReturned), "a nested map stays in batches"
+        return live.results.serialize(result.value)

@@ -1,0 +1,136 @@
+"""Runs the leases of one lane of a map."""
+
+import json
+import shutil
+import time
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import anyio
+
+from coterie.engine.distributed.batches import mask_text
+from coterie.engine.distributed.runner_commands import print_line
+from coterie.engine.executor.clock import MS
+from coterie.engine.executor.state import AttemptFailed
+from coterie.engine.functions.messages import encode_json_bytes
+from coterie.engine.functions.values import to_json_or_document
+from coterie.engine.queue.connection import Connection
+from coterie.engine.queue.item_calls import ItemCalls
+from coterie.engine.queue.results import Results
+from coterie.formats.file_archive import Scan, scan_outputs
+from coterie.formats.lists.executor_frames import GIVE_BACK_S, INLINE_BYTES_MAX, LEASE_BYTES_MAX, FromExecutor
+from coterie.formats.lists.plan import Item
+from coterie.formats.lists.records import Record, Row
+
+STDOUT_COPY_BYTES_MAX: Final = 64 * 1024
+
+
+@dataclass(slots=True)
+class _Lease:
+    running: int | None = None
+    """The position of the try that is in its step."""
+    returned_bytes: int = 0
+    is_over: bool = False
+    """Whether the remaining tries are given back."""
+
+
+class Lane:
+    """The methods raise OSError, UserError or PilotGone."""
+
+    def __init__(self, calls: ItemCalls, connection: Connection, results: Results) -> None:
+        self._calls = calls
+        self._connection = connection
+        self._results = results
+        self._thread = anyio.CapacityLimiter(1)
+
+    async def serve(self) -> None:
+        while True:
+            request, lines = await anyio.to_thread.run_sync(
+                self._connection.receive, abandon_on_cancel=True, limiter=self._thread
+            )
+            with self._calls.workspaces.use():
+                # Tries that have had their turns before an import would all start together after it.
+                has_lost_turn = self._calls.is_paced and await self._calls.ensure_worker()
+                if not has_lost_turn:
+                    await self._run_lease(request["tries"], list(map(Item.decode, lines.splitlines())))
+            self._connection.send(FromExecutor.DONE)
+
+    async def _run_lease(self, tries: list[dict[str, Any]], items: list[Item]) -> None:
+        lease = _Lease()
+        async with anyio.create_task_group() as tasks:
+            if len(tries) > 1:
+                tasks.start_soon(self._give_back_later, lease)
+            for attempt, item in zip(tries, items, strict=True):
+                if lease.is_over or lease.returned_bytes > LEASE_BYTES_MAX:
+                    break
+                async with self._calls.reserve(attempt["position"]) as outbox:
+                    await self._run_try(lease, attempt, item, outbox)
+            tasks.cancel_scope.cancel()
+
+    async def _give_back_later(self, lease: _Lease) -> None:
+        await anyio.sleep(GIVE_BACK_S)
+        lease.is_over = True
+        if lease.running is not None:
+            self._connection.send(FromExecutor.SLOW, position=lease.running)
+
+    async def _run_try(self, lease: _Lease, attempt: dict[str, Any], item: Item, outbox: Path) -> None:
+        position = attempt["position"]
+        started_ms = time.time_ns() // 1_000_000
+        started_at = time.monotonic()
+        lease.running = position
+        result = await self._calls.run(position, item.text, attempt["number"], attempt["spent_s"])
+        lease.running = None
+        row = Row(position, "", 0, "", started_ms, round(MS * (time.monotonic() - started_at)))
+        scan = _scan(outbox)
+        if isinstance(result, bytes):
+            await self._return(lease, row, result, outbox, scan)
+        else:
+            await self._return_failure(lease, row, item, result, outbox)
+        if scan.entries:
+            shutil.rmtree(outbox)
+
+    async def _return_failure(self, lease: _Lease, row: Row, item: Item, result: AttemptFailed, outbox: Path) -> None:
+        failure = result.failure
+        pause_s = failure.retry_after_s or 0.0
+        lease.is_over |= bool(pause_s)
+        print_line(f"Failed: {self._calls.name_item(row.position)}: {failure.summary}")
+        if result.retry_at_ms is not None:
+            delay_s = max(0.0, result.retry_at_ms - self._calls.now_ms()) / MS
+            fields = {"is_final": False, "pause_s": pause_s, "delay_s": delay_s}
+            self._connection.send(FromExecutor.ENDED, b"", position=row.position, has_failed=True, row=None, **fields)
+            return
+        shown = json.dumps(to_json_or_document(json.loads(item.text)), ensure_ascii=False)
+        row = row._replace(item=shown, exit_code=1, error=failure.summary)
+        texts = {"type": failure.type_name, "message": failure.message, "traceback": failure.detail}
+        output = encode_json_bytes({name: mask_text(text) for name, text in texts.items()})
+        await self._return(lease, row, output, outbox, Scan(), pause_s)
+
+    async def _return(
+        self, lease: _Lease, row: Row, output: bytes, outbox: Path, scan: Scan, pause_s: float = 0.0
+    ) -> None:
+        row = row._replace(stdout_size=len(output))
+        record: Record | None = Record(row, output)
+        if scan.entries or scan.problems or len(output) > INLINE_BYTES_MAX:
+            row, record = await anyio.to_thread.run_sync(self._collect, row, output, outbox, scan, limiter=self._thread)
+        lease.is_over |= record is None
+        data = record.data if record else b""
+        lease.returned_bytes += len(data)
+        fields = {"position": row.position, "has_failed": bool(row.error), "row": record and record.row.to_json()}
+        self._connection.send(FromExecutor.ENDED, data, **fields, is_final=True, pause_s=pause_s)
+
+    def _collect(self, row: Row, output: bytes, outbox: Path, scan: Scan) -> tuple[Row, Record | None]:
+        """Return the row, and its record unless that has been sent as an archive."""
+        results = self._results
+        results.clear()
+        results.stdout.write(output)
+        results.stdout.flush()
+        results.keep(row._replace(stdout_copy=output.decode() if len(output) <= STDOUT_COPY_BYTES_MAX else ""), 0)
+        record = results.read_small(outbox, scan)
+        if record is None:
+            return results.send_archive(outbox, scan)[0], None
+        return record.row, Record(record.row._replace(stdout_copy=""), record.data)
+
+
+def _scan(outbox: Path) -> Scan:
+    return scan_outputs(outbox, [path.name for path in outbox.iterdir()]) if outbox.exists() else Scan()

@@ -1,0 +1,253 @@
+"""`Client.map` on three real daemons, from scripts and from interactive sessions."""
+
+import os
+import pty
+import signal
+import subprocess
+import sys
+from collections import defaultdict
+from itertools import pairwise
+from pathlib import Path
+from textwrap import dedent
+
+import pytest
+
+from support import mapped_functions
+from support.real_daemon import ThreeDaemonCluster, until
+
+pytestmark = [pytest.mark.daemons, pytest.mark.slow]
+
+WAIT_S_MAX = 600.0
+PREAMBLE = "import os, sys, time\nimport pytest\nfrom coterie import *\n"
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    cluster = ThreeDaemonCluster(tmp_path_factory.mktemp("client-map"), slots=1)
+    yield cluster
+    cluster.kill()
+
+
+class Project:
+    def __init__(self, cluster: ThreeDaemonCluster, directory: Path) -> None:
+        self.directory = directory
+        self._env = {**os.environ, "COTERIE_SOCKET": str(cluster.founder.socket)}
+        self._env.pop("PYTHONPATH", None)
+        directory.mkdir()
+
+    def start(self, text: str, *arguments: str, is_script: bool = False, **streams) -> subprocess.Popen:
+        text = dedent(text) if is_script else PREAMBLE + dedent(text)
+        (self.directory / "script.py").write_text(text if is_script else "")
+        command = [sys.executable, *(["script.py"] if is_script else ["-c", text]), *arguments]
+        streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams}
+        return subprocess.Popen(command, cwd=self.directory, env=self._env, text=True, **streams)
+
+    def run(self, text: str, *arguments: str, is_script: bool = False) -> tuple[str, str]:
+        with self.start(text, *arguments, is_script=is_script) as process:
+            try:
+                stdout, stderr = process.communicate(timeout=WAIT_S_MAX)
+            finally:
+                process.kill()
+        assert process.returncode == 0, stdout + stderr
+        return stdout, stderr
+
+
+@pytest.fixture
+def project(cluster, tmp_path) -> Project:
+    return Project(cluster, tmp_path / "project")
+
+
+@pytest.mark.timeout(WAIT_S_MAX)
+@pytest.mark.parametrize("is_script", [True, False])
+def test_ordinary_functions_give_the_results_that_they_give_locally(project, is_script: bool) -> None:
+    stdout, stderr = project.run(Path(mapped_functions.__file__).read_text(), is_script=is_script)
+    assert stdout.splitlines() == list(mapped_functions.CASES)
+    assert stderr == ""
+
+
+def test_a_failed_item_raises_in_its_turn_or_is_a_value(project) -> None:
+    project.run("""
+        def divide(number, by):
+            return number / by
+
+        results = Client().map(divide, [1, 2, 3], [1, 0, 2])
+        assert next(results) == 1
+        with pytest.raises(ZeroDivisionError, match=r"(?s)item 1 ..2, 0.. failed on \\w+: Zero.*in divide") as caught:
+            next(results)
+        assert caught.value.input == (2, 0)
+        first, failure = Client().map(divide, [4, "a"], by=2, return_exceptions=True)
+        assert first == 2
+        assert isinstance(failure, ItemFailed)
+        assert list(Client().map(divide, [4, "a"], by=2, continue_on_error=True)) == [2, None]
+        [crash, after] = Client().map(lambda code: code and os._exit(code), [9, 0], return_exceptions=True)
+        assert "died during the call" in crash.error
+        assert after == 0
+    """)
+
+
+def test_what_cannot_run_is_refused_with_its_cause(project) -> None:
+    project.run("""
+        import threading
+        lock = threading.Lock()
+        with pytest.raises(Exception, match="cannot send <lambda> with the global `lock`"):
+            Client().map(lambda _: lock, [1])
+        with pytest.raises(Exception, match="cannot send item 1"):
+            Client().map(str, [1, lock])
+        with pytest.raises(Exception, match="`timeout` is both"):
+            Client().map(lambda url, timeout: url, [1], timeout=3)
+        with pytest.raises(TypeError, match="scale"):
+            Client().map(lambda number, scale: number, [1])
+        assert list(Client().map(str, [])) == []
+
+        open("../absent.py", "w").close()
+        sys.path.append("..")
+        import absent
+        with pytest.raises(Exception, match="no machine can start.*No module named 'absent'.*`requirements`"):
+            list(Client().map(lambda _: absent.__name__, [1]))
+
+        from coterie.client import sending
+        sending.name_python_label = lambda *_: "coterie-python-2.7"
+        with pytest.raises(Exception, match="no machine that is online has Python"):
+            Client().map(lambda number: number, [1])
+    """)
+
+
+def test_retries_follow_the_policy_of_the_task(project) -> None:
+    project.run("""
+        def attempt(kind):
+            context = current_context()
+            if kind == "invalid":
+                raise ValidationFailure(f"attempt {context.attempt}")
+            if kind == "hanging":
+                time.sleep(600)
+            if context.attempt < 3:
+                raise TemporaryFailure("again")
+            return context.idempotency_key.partition("/")[2]
+
+        retry = RetryConfig(max_attempts=3, base_delay=0)
+        flaky, invalid = Client().map(attempt, ["flaky", "invalid"], retry=retry, return_exceptions=True)
+        assert flaky == "attempt[0]"
+        assert invalid.error == "attempt 1"
+        retry = RetryConfig(max_attempts=1000, base_delay=0)
+        [late] = Client().map(attempt, ["hanging"], retry=retry, timeout=1, total_timeout=3, return_exceptions=True)
+        assert "time" in late.error
+    """)
+
+
+def test_results_beyond_the_limit_of_a_step_need_no_memory_and_files_are_paths(project) -> None:
+    project.run("""
+        import tracemalloc
+        from pathlib import Path
+
+        def write(size):
+            Path(f"file-{size}").write_bytes(bytes(size))
+            return File(f"file-{size}")
+
+        assert [file.stat().st_size for file in Client().map(write, [1, 2_000_000])] == [1, 2_000_000]
+        results = Client().map(lambda number: str(number % 10) * 500_000, range(200))
+        tracemalloc.start()
+        assert [text[-1] for text in results] == list("0123456789" * 20)
+        assert tracemalloc.get_traced_memory()[1] < 60_000_000
+    """)
+
+
+def test_items_in_different_slots_have_their_own_directories(tmp_path) -> None:
+    cluster = ThreeDaemonCluster(tmp_path, slots=2)
+    try:
+        Project(cluster, tmp_path / "project").run("""
+            from pathlib import Path
+
+            def write(number):
+                Path("out").write_text(str(number))
+                time.sleep(0.4)
+                return File("out")
+
+            assert [int(file.read_text()) for file in Client().map(write, range(40))] == list(range(40))
+            with pytest.raises(ItemFailed, match="its own path"):
+                list(Client().map(write, range(200), max_parallel=12))
+        """)
+    finally:
+        cluster.kill()
+
+
+def test_a_worker_decodes_a_large_shared_argument_once(project) -> None:
+    project.run("""
+        import numpy
+
+        def look(number, table):
+            table[-1] += 1
+            return os.environ["RUNNER_NAME"], table[number], table[-1]
+
+        @workflow
+        def flow(table):
+            return task(look).map(range(40), table=table)
+
+        for table in (numpy.arange(1_000_000) % 999_999, [*range(999_999), 0]):
+            run = Client().submit(flow.build(table), placement="job")
+            for rows in (run.result(), list(Client().map(look, range(40), table=table))):
+                assert [row[1] for row in rows] == list(range(40))
+                assert len({(machine, calls) for machine, _, calls in rows}) == 40
+    """)
+
+
+def test_a_global_with_another_value_is_named_but_does_not_travel(project) -> None:
+    script = """
+        import sys
+        from pathlib import Path
+        from coterie import Client, task, workflow
+
+        SCALE = int(sys.argv[1]) if len(sys.argv) > 1 else 1
+        HERE = Path(__file__).parent
+
+        @task
+        def scale(number):
+            return number * SCALE * HERE.is_dir()
+
+        if __name__ == "__main__":
+            import warnings
+            warnings.simplefilter("always")
+            print(list(Client().map(scale, [1, 2])))
+            cases = ("job", lambda: scale.map([1])), ("job", lambda: scale(1)), ("run", lambda: scale(1))
+            for placement, body in cases:
+                Client().submit(workflow(id="flow")(body).build(), placement=placement).result()
+    """
+    stdout, stderr = project.run(script, "10", is_script=True)
+    assert stdout == "[1, 2]\n"
+    assert stderr.count("reads the global `SCALE`") == 4, stderr
+    assert "HERE" not in stderr
+
+
+def test_a_host_rate_is_a_total_for_each_host(project) -> None:
+    stdout, _ = project.run("""
+        urls = [f"http://{host}/{page}" for host in "ab" for page in range(4)]
+        for url, at_s in zip(urls, Client().map(lambda _: time.monotonic(), urls, host_rate="30/m")):
+            print(url[7], at_s)
+    """)
+    starts = defaultdict(list)
+    for host, at_s in map(str.split, stdout.splitlines()):
+        starts[host].append(float(at_s))
+    for times in starts.values():
+        assert sum(later - earlier for earlier, later in pairwise(sorted(times))) > 4
+    assert min(starts["b"]) < max(starts["a"])
+
+
+def test_a_program_that_exits_cancels_the_map_that_it_has_begun_to_read(cluster, project) -> None:
+    assert project.run("results = Client().map(time.sleep, [0, 600]); next(results)") == ("", "")
+    until(lambda: cluster.founder.client.runs(1)["runs"][0]["status"], lambda status: status == "cancelled", 60)
+
+
+def test_results_and_progress_appear_during_the_map_and_ctrl_c_cancels_it(cluster, project) -> None:
+    terminal, child_end = pty.openpty()
+    code = "for result in Client().map(time.sleep, [0, 600]): print(result, flush=True)"
+    with project.start(code, stderr=child_end) as process, open(terminal, "rb", buffering=0) as screen:
+        try:
+            os.close(child_end)
+            assert process.stdout.readline() == "None\n"
+            shown = b""
+            while b"sleep: 1 of 2 done" not in shown:
+                shown += screen.read(1000)
+            process.send_signal(signal.SIGINT)
+            process.wait(WAIT_S_MAX)
+        finally:
+            process.kill()
+    until(lambda: cluster.founder.client.runs(1)["runs"][0]["status"], lambda status: status == "cancelled", 60)
