@@ -34,7 +34,8 @@ def list_help_entries(command, context):
     """Yield the commands and options that a script finds in the complete help, where each starts an indented line."""
     path = context.command_path
     text = CliRunner().invoke(program, ["help", "--all"]).output if command is program else command.get_help(context)
-    for flags in re.findall(r"^  (-\S+(?: \S+)*)", text, re.MULTILINE):
+    options = "".join(re.findall(r"^Options:\n((?:(?: .*)?\n)*)", text + "\n", re.MULTILINE))
+    for flags in re.findall(r"^  (-\S+(?: \S+)*)", options, re.MULTILINE):
         yield from (f"option {path} {flag}" for flag in re.findall(r"(?<![\w-])--?\w[\w-]*", flags))
     hidden = [parameter for parameter in command.params if getattr(parameter, "hidden", False)]
     if path in COMMANDS_WITH_HIDDEN_OPTIONS:

@@ -64,11 +64,12 @@ _OPTIONS_BY_TASK: Final = {
 class _ExecCommand(click.Command):
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         records = {option.name: record for option in self.get_params(ctx) if (record := option.get_help_record(ctx))}
-        for title, names in _OPTIONS_BY_TASK.items():
-            with formatter.section(title):
-                formatter.write_dl([records.pop(name) for name in names])
-        with formatter.section("Other options"):
-            formatter.write_dl(list(records.values()))
+        groups = {title: [records.pop(name) for name in names] for title, names in _OPTIONS_BY_TASK.items()}
+        with formatter.section("Options"):  # programs that read the help look for this heading
+            for title, rows in (*groups.items(), ("Other", list(records.values()))):
+                formatter.write_paragraph()
+                formatter.write_text(title.upper())
+                formatter.write_dl(rows)
 
 
 @click.command(
