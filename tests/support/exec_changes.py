@@ -15,6 +15,7 @@ from coterie.features.exec.changes.target import ChangeTarget
 from coterie.features.exec.changes.tracker import ChangeTracker, ItemInput
 from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.outcome import deliver_changes
 from coterie.system.wall_clock import unix_ms
 from support.exec_submission import Submitted
 from support.git_repository import ENVIRON
@@ -74,4 +75,4 @@ class ChangeRun:
         client = Mock()
         client.artifacts.return_value = {"artifacts": [{"name": name} for name in self._artifacts]}
         client.artifact = lambda _, name: [self._artifacts[name]]
-        return received.deliver(Delivery(client, "run", set(), Mock(), Mock(), scratch))
+        return deliver_changes(received, Delivery(client, "run", set(), Mock(), Mock(), scratch))
