@@ -43,10 +43,6 @@ class Archives:
         with self._lock, _explain_damage(artifact):
             return self._open(artifact).read(member)
 
-    def list_members(self, artifact: str) -> list[str]:
-        with self._lock, _explain_damage(artifact):
-            return self._open(artifact).namelist()
-
     def add_record(self, job: str, record: Record) -> None:
         """Keep the files of an item of the dispatcher `job`, which saves a search for them."""
         with self._lock, _explain_damage(job):

@@ -8,6 +8,7 @@ import re
 import shutil
 import stat
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import IO, Final
 
@@ -55,14 +56,11 @@ class ItemFiles:
             for record in self._read_page_of(position):
                 self.add(record)
         if position in self._archives:
-            outputs = OutputReader(self._source)
-            try:
+            with closing(OutputReader(self._source)) as outputs:
                 archive = outputs.open_archive(self._archives[position])
                 for entry, info in iter_entries(archive):
                     with archive.open(info) as content:
                         self._write(entry, content)
-            finally:
-                outputs.close()
             del self._archives[position]
 
     def _read_page_of(self, position: int) -> Iterator[Record]:

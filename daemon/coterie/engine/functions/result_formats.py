@@ -5,6 +5,7 @@ Worker processes import this module, so it may depend only on the standard libra
 
 from enum import StrEnum
 from functools import partial
+from importlib.util import find_spec
 from typing import Any, Final
 
 from coterie.engine.error_classes import ConfigurationFailure
@@ -68,8 +69,6 @@ def _pickle_with_code(value: Any) -> Json:
     try:
         return pickle_value(value)
     except ConfigurationFailure:
-        from importlib.util import find_spec
-
         if find_spec("cloudpickle") is None:
             raise
     from coterie.engine.functions.by_value import CodePickler
