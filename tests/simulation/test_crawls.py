@@ -108,8 +108,9 @@ def test_each_page_has_one_result_after_partitions(tmp_path, seed):
 
 
 def test_without_the_comparison_of_items_a_page_gets_the_result_of_another(tmp_path_factory, monkeypatch):
+    """One seed in ten shows it. Which ones depends on the run's ID, and thereby on the bytes of the list's archive."""
     monkeypatch.setattr(Dispatcher, "_drop_unusable", lambda _, report, records: report)
-    worlds = (run_partitioned_crawl(tmp_path_factory.mktemp("crawl"), seed) for seed in range(12))
+    worlds = (run_partitioned_crawl(tmp_path_factory.mktemp("crawl"), seed) for seed in range(100))
     assert any(len({row.item for row, _ in world.results}) < PAGES for world in worlds)
 
 
