@@ -215,7 +215,8 @@ class JobBuilder:
 
 def _estimate_plan(step: StepSpec, fleet: Fleet) -> Plan:
     """Return a plan with the most items that the map may turn out to have."""
-    items, max_parallel = step.config["items"], step.config.get("max_parallel")
+    items = step.config["items"]
+    max_parallel = step.config.get("max_parallel")
     total = max(1, len(items)) if isinstance(items, list) else ITEMS_MAX
     jobs = max_parallel if isinstance(max_parallel, int) else 0
     return build_plan(get_child(step), total, jobs, fleet, is_at_most_once=False)

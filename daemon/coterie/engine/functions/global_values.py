@@ -197,7 +197,8 @@ class _Search:
                 break
             attribute = _get_attribute(value, instruction.argval)
             if isinstance(value, ModuleType):
-                prefix, name = f"{get_importable_name(value.__name__)}:", instruction.argval
+                prefix = f"{get_importable_name(value.__name__)}:"
+                name = instruction.argval
             elif attribute is _MISSING or hasattr(type(attribute), "__get__"):
                 break  # a method can read all of the object
             else:

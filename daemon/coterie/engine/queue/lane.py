@@ -125,7 +125,8 @@ class Lane:
         results.clear()
         results.stdout.write(output)
         results.stdout.flush()
-        results.keep(row._replace(stdout_copy=output.decode() if len(output) <= STDOUT_COPY_BYTES_MAX else ""), 0)
+        copy = output.decode() if len(output) <= STDOUT_COPY_BYTES_MAX else ""
+        results.keep(row._replace(stdout_copy=copy), 0)
         record = results.read_small(outbox, scan)
         if record is None:
             return results.send_archive(outbox, scan)[0], None

@@ -61,8 +61,9 @@ def _format_entry(archive: ZipFile, number: int, entry: Entry) -> Iterator[bytes
     old_text = _read_text(archive, name_old_member(number)) if old else b""
     new_text = _read_text(archive, name_new_member(number)) if new else b""
     if old_text is not None and new_text is not None:
-        paths = _quote("a", name) if old else "/dev/null", _quote("b", name) if new else "/dev/null"
-        yield from _format_lines(old_text, new_text, *paths)
+        old_path = _quote("a", name) if old else "/dev/null"
+        new_path = _quote("b", name) if new else "/dev/null"
+        yield from _format_lines(old_text, new_text, old_path, new_path)
     elif new is None:
         yield from _format_binary(io.BytesIO(), 0)
     else:
