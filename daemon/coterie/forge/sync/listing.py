@@ -50,6 +50,8 @@ def build_repository_view(
     notes = read_notes(node, build_topic(repository.id, PROBLEMS))
     if state is not None and poller == node.me and state.at_ms:  # these are not truncated
         notes = {key: text for key, text in state.problems.items() if text}
+    if poller is not None and read_pollers(node, repository).get(poller, READY) != READY:
+        notes.pop("poll", None)  # its status is newer, because a poll can fail before it gets to a sync
     unserved, poll_problem = notes.pop(UNSERVED_KEY, ""), local_problem or notes.pop("poll", "")
     access_problems = tuple(list_access_problems(node, repository, poller))
     is_repeated = any(poll_problem[:100] in problem for problem in access_problems)

@@ -14,6 +14,7 @@ import pytest
 import trio
 
 from coterie.actions.runner.caches import get_cache_scopes
+from coterie.actions.source.git.git_command import GitFailed
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.features.relay.api import edit_recording
@@ -633,6 +634,21 @@ async def test_the_reasons_for_missing_statuses_are_listed(harness: RepositoryHa
     assert problem.endswith(": cannot report statuses: 403 Forbidden")
     await publish_report_problems(harness.peer.node, {})
     assert harness.service.list_repositories()[0].problems == ()
+
+
+async def test_the_error_of_a_fetch_is_not_listed_once_later_polls_fail_before_it(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    github.state.push("acme/app", {"a": "2"})
+    monkeypatch.setattr("coterie.forge.sync.mirrors._fetch", AsyncMock(side_effect=GitFailed("Authentication failed")))
+    await harness.poll()
+    [problem] = harness.service.list_repositories()[0].problems
+    assert "Authentication failed" in problem
+    monkeypatch.setattr(added_poller, "fetch_statuses", AsyncMock(side_effect=UserError("401 Bad credentials")))
+    await harness.poll()
+    [problem] = harness.service.list_repositories()[0].problems
+    assert "401" in problem
 
 
 async def test_a_rewritten_record_does_not_redirect_the_token(harness: RepositoryHarness, github: FakeForge) -> None:
