@@ -8,7 +8,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -16,7 +15,7 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_exec import CURRENT, Bench, compare, compare_with_true, list_two_cores, run_cases
+from bench.bench_exec import Bench, compare, compare_with_true, list_two_cores, run_cases
 from bench.exec_machines import Cost, Machines, measure_cost, run_command
 from bench.figures import Figure
 from support.real_daemon import make_isolated_env
@@ -138,8 +137,7 @@ def measure_import(bench: Bench) -> Iterator[Figure]:
 
 
 def measure_shared(bench: Bench) -> Iterator[Figure]:
-    """Release 0.6.0 is left out, because it sends the array again for each call."""
-    bench = replace(bench, installations={CURRENT: bench.installations[CURRENT]})
+    """Release 0.6.0 decodes the array for each call, so it takes far longer than all other cases."""
     count = bench.count(2000)
     write_programs(bench, table_size=bench.count(50_000_000 // 8))
     yield from compare_with_dask(bench, f"{count:,} calls that share an array", count, "wall_s", 1, has_table=True)

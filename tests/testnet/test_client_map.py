@@ -122,6 +122,8 @@ def test_retries_follow_the_policy_of_the_task(project) -> None:
                 time.sleep(600)
             if context.attempt < 3:
                 raise TemporaryFailure("again")
+            errors = context.error_history(context.step_id)
+            assert [(error["attempt"], error["message"]) for error in errors] == [(1, "again"), (2, "again")]
             return context.idempotency_key.partition("/")[2]
 
         retry = RetryConfig(max_attempts=3, base_delay=0)
@@ -151,23 +153,32 @@ def test_results_beyond_the_limit_of_a_step_need_no_memory_and_files_are_paths(p
     """)
 
 
-def test_items_in_different_slots_have_their_own_directories(tmp_path) -> None:
-    cluster = ThreeDaemonCluster(tmp_path, slots=2)
+def test_items_in_different_slots_have_their_own_directories_and_memory_limits(tmp_path) -> None:
+    cluster = ThreeDaemonCluster(tmp_path, slots=2, job_memory="300MiB")
     try:
-        Project(cluster, tmp_path / "project").run("""
+        _, stderr = Project(cluster, tmp_path / "project").run("""
             from pathlib import Path
 
             def write(number):
                 Path("out").write_text(str(number))
-                time.sleep(0.4)
                 return File("out")
 
-            assert [int(file.read_text()) for file in Client().map(write, range(40))] == list(range(40))
+            def hold(mebibytes):
+                data = b"x" * (mebibytes * 1024**2)
+                while mebibytes > 300:
+                    time.sleep(1)
+                return len(data) // 1024**2
+
+            assert [int(file.read_text()) for file in Client().map(write, range(400))] == list(range(400))
             with pytest.raises(ItemFailed, match="its own path"):
-                list(Client().map(write, range(200), max_parallel=12))
+                list(Client().map(write, range(2000), max_parallel=48))
+            large, small = Client().map(hold, [350, 10], return_exceptions=True, timeout=120)
+            assert "SIGKILL" in large.error
+            assert small == 10
         """)
     finally:
         cluster.kill()
+    assert "the memory limit of 300 MiB (job_memory)" in stderr
 
 
 def test_a_worker_decodes_a_large_shared_argument_once(project) -> None:

@@ -322,6 +322,17 @@ MODULE = textwrap.dedent(
         return [a, _context.current_context().step_id]
     on_trio.coterie_backend = "trio"
 
+    loops = set()
+    async def count_loops():
+        import trio
+        loops.add(trio.lowlevel.current_trio_token())
+        return len(loops)
+    count_loops.coterie_backend = "trio"
+
+    def run_trio():
+        import trio
+        trio.run(trio.sleep, 0)
+
     async def on_other(): pass
     on_other.coterie_backend = "curio"
 
@@ -435,6 +446,8 @@ def test_async_functions(backend: str, tmp_path: Path) -> None:
     async def test(pool: PoolHarness) -> None:
         assert await pool.call("slow", {"x": 2}) == 2
         assert await pool.call("on_trio", {"x": 2}) == [2, "one"]
+        assert [await pool.call("count_loops") for _ in range(3)] == [1, 1, 1]
+        await pool.call("run_trio")
         with pytest.raises(StepFailed, match="must be 'asyncio' or 'trio'"):
             await pool.call("on_other")
 

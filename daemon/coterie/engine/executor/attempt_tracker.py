@@ -114,16 +114,7 @@ class AttemptTracker:
 
     def _handle_failure(self, running: RunningStep, result: AttemptFailed, now_ms: int) -> None:
         failure, position = result.failure, running.position
-        body = {
-            **failure.to_json(),
-            "attempt": running.attempt,
-            "started_ms": running.started_ms,
-            "ended_ms": now_ms,
-            "ready_ms": running.ready_ms,
-            "retry_at_ms": result.retry_at_ms,
-            **({"no_retry": result.no_retry} if result.no_retry else {}),
-        }
-        self._live.add_note("failed", position, body, now_ms)
+        self._live.add_note("failed", position, running.describe_failure(result, now_ms), now_ms)
         self.failures[position] = running.retries + 1
         self.finished[position] = (running, None)
         if result.retry_at_ms is not None:

@@ -27,6 +27,7 @@ class RunningStep:
 
     __slots__ = (
         "attempt",
+        "foreign_errors",
         "position",
         "progress",
         "ready_ms",
@@ -49,6 +50,20 @@ class RunningStep:
         self.request: StepRequest | None = None
         self.progress = ""
         self.stopping = False
+        self.foreign_errors: Sequence[Mapping[str, Json]] = ()
+        """The step's earlier failures, if this engine's journal does not have them."""
+
+    def describe_failure(self, result: "AttemptFailed", now_ms: int) -> dict[str, Json]:
+        """Return the body of the journal's note."""
+        return {
+            **result.failure.to_json(),
+            "attempt": self.attempt,
+            "started_ms": self.started_ms,
+            "ended_ms": now_ms,
+            "ready_ms": self.ready_ms,
+            "retry_at_ms": result.retry_at_ms,
+            **({"no_retry": result.no_retry} if result.no_retry else {}),
+        }
 
     def heartbeat(self, progress: str) -> None:
         """Record a heartbeat, with an optional progress message."""
@@ -121,11 +136,15 @@ class ExecutionReader:
         execution = self._execution
         position = None if step is None else execution.steps.position(step)
         notes = execution.results.journal.notes(execution.record.id, position)
-        return [
+        errors: list[Mapping[str, Json]] = [
             {"step": execution.steps.id(note.position), "at_ms": note.at_ms, **note.body}
             for _, note in notes
             if note.kind == "failed" and note.position is not None
         ]
+        for running in execution.running.values():
+            if position in (None, running.position):
+                errors += running.foreign_errors
+        return errors
 
     def plan(self) -> Mapping[str, Json]:
         """Return the execution's plan as JSON."""

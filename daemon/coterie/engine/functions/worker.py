@@ -31,6 +31,8 @@ from coterie.system.wall_clock import unix_ms
 if TYPE_CHECKING:
     import asyncio  # noqa: TID251
 
+    from coterie.engine.functions.trio_runner import TrioRunner
+
 CHANNEL: Final = 3
 TERMINATED: Final = 128 + signal.SIGTERM
 _MESSAGE_BYTES_MAX: Final = 2**62  # the engine is trusted and limits its own messages
@@ -145,10 +147,19 @@ class _Calls:
         self._callee: Callee | None = None
         self._runner: asyncio.Runner | None = None
         """The connections of a module's async client belong to one event loop."""
+        self._trio_runner: TrioRunner | None = None
+        """It lasts only while the same function is called, because another one may call `trio.run`."""
+        self._function_name = ""
 
     def close(self) -> None:
+        self._close_trio_runner()
         if self._runner is not None:
             self._runner.close()
+
+    def _close_trio_runner(self) -> None:
+        if self._trio_runner is not None:
+            self._trio_runner.close()
+            self._trio_runner = None
 
     def handle(self, call: dict[str, Any]) -> bytes:
         """Execute one call and return the encoded response."""
@@ -177,6 +188,9 @@ class _Calls:
         if "callee" in call:
             self._callee = None
             self._callee_message = call["callee"]
+            if self._callee_message["function"] != self._function_name:
+                self._close_trio_runner()
+            self._function_name = self._callee_message["function"]
         if self._callee is None:  # also if loading it has failed before
             self._callee = Callee(self._callee_message)
             self._callee_message = {}
@@ -196,9 +210,10 @@ class _Calls:
     def _call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         backend = getattr(function, "coterie_backend", "asyncio")
         if backend == "trio" and iscoroutinefunction(function):
-            import trio
+            from coterie.engine.functions.trio_runner import TrioRunner
 
-            return trio.run(lambda: _await_result(function(*args, **kwargs)))
+            self._trio_runner = self._trio_runner or TrioRunner()
+            return self._trio_runner.run(lambda: _await_result(function(*args, **kwargs)))
         value = materialize_iterators(function(*args, **kwargs))
         if not isawaitable(value) and not isinstance(value, AsyncIterator):
             return value

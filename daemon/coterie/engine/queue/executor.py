@@ -24,6 +24,7 @@ from coterie.engine.functions.runner_socket import FIRST_RUN_VARIABLE, ask_runne
 from coterie.engine.queue.connection import Connection, PilotGone
 from coterie.engine.queue.item_calls import ItemCalls
 from coterie.engine.queue.lane import Lane
+from coterie.engine.queue.memory_limit import MemoryLimit
 from coterie.engine.queue.results import Results
 from coterie.engine.queue.thread_limits import limit_threads
 from coterie.engine.queue.workspaces import Workspaces
@@ -43,6 +44,7 @@ class _LaneServer(MapExecutor):
         self._work = work
         self._address = address
         self._settings = settings
+        self._memory = MemoryLimit(settings["memory"])
         self._warnings: list[str] = []
 
     async def execute(self, call: StepCall[MapConfig]) -> Any:
@@ -57,6 +59,7 @@ class _LaneServer(MapExecutor):
         try:
             async with anyio.create_task_group() as tasks:
                 await self._set_up(calls, control)
+                tasks.start_soon(self._memory.enforce)
                 while True:
                     await anyio.to_thread.run_sync(control.receive, abandon_on_cancel=True)
                     tasks.start_soon(self._serve, calls, Connection(self._address))
@@ -88,7 +91,7 @@ class _LaneServer(MapExecutor):
         for warning in self._warnings:
             connection.send(FromExecutor.NOTICE, topic=warning, text=warning)
         try:
-            await Lane(calls, connection, results).serve()
+            await Lane(calls, connection, results, self._memory).serve()
         except* (StepFailed, UserError, OSError) as errors:
             connection.send(FromExecutor.UNABLE, reason=self._describe(errors))
 

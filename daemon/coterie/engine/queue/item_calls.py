@@ -1,8 +1,9 @@
 """Runs single attempts of a map's nested step in an engine. The ledger decides when, and the engine how."""
 
 import json
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
+from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
 
@@ -12,11 +13,12 @@ from coterie.engine.executor.clock import MS
 from coterie.engine.executor.host import ExecutionHost
 from coterie.engine.executor.pacing import Pacer
 from coterie.engine.executor.state import AttemptFailed, AttemptReturned, ExecutionState, RunningStep
-from coterie.engine.failures import StepFailed
+from coterie.engine.failures import Failure, StepFailed
 from coterie.engine.functions.file import INDEX_PLACEHOLDER
 from coterie.engine.functions.objects import STORED, read_stored
 from coterie.engine.functions.worker_pool import FunctionWorkerPool
 from coterie.engine.model import Json, StepSpec
+from coterie.engine.queue.earlier_errors import decode_errors, encode_error
 from coterie.engine.queue.workspaces import Workspaces
 from coterie.engine.steps.process import ProcessExecutor
 from coterie.engine.templates import is_fixed
@@ -31,6 +33,25 @@ class _LedgersPace(Pacer):
 
     def pause(self, step: StepSpec, seconds: float, host: str = "") -> None:
         """The lane reports it."""
+
+
+@dataclass(frozen=True, slots=True)
+class ItemTry:
+    """The fields of the ledger's `Try` that an attempt needs."""
+
+    position: int
+    number: int
+    spent_s: float
+    errors: Sequence[str]
+
+
+@dataclass(frozen=True, slots=True)
+class FailedTry:
+    failure: Failure
+    delay_s: float | None = None
+    """None if it is not to be retried."""
+    error: str = ""
+    """See `earlier_errors.py`."""
 
 
 class ItemCalls:
@@ -56,9 +77,6 @@ class ItemCalls:
         self.is_paced = bool(child.rate or child.host_rate)
         self._can_load = child.type == "process" and "function" in child.config and is_fixed(child.config)
 
-    def now_ms(self) -> int:
-        return self._live.clock.now_ms()
-
     def name_item(self, index: int) -> str:
         return self._live.steps.id(self._first + index)
 
@@ -83,30 +101,40 @@ class ItemCalls:
             self._items[index] = None
             self._ends.pop(index).set()
 
-    async def run(self, index: int, text: str, number: int, spent_s: float) -> bytes | AttemptFailed:
+    async def run(self, attempt: ItemTry, text: str) -> bytes | FailedTry:
         """Return the JSON of the result. Raise UserError if the item is in an artifact that is unavailable."""
         item = json.loads(text)
         if isinstance(item, dict) and STORED in item:
             item = json.loads(await anyio.to_thread.run_sync(read_stored, *item[STORED]))
-        self._items[index] = item
+        self._items[attempt.position] = item
         try:
-            return await self._run_attempt(self._first + index, number, spent_s)
+            return await self._run_attempt(attempt)
         except StepFailed as error:  # from its condition or its result, so a retry would not help
-            return AttemptFailed(self._host.core.classify(error), None)
+            return FailedTry(self._host.core.classify(error))
 
-    async def _run_attempt(self, position: int, number: int, spent_s: float) -> bytes | AttemptFailed:
+    async def _run_attempt(self, attempt: ItemTry) -> bytes | FailedTry:
         live = self._live
+        position = self._first + attempt.position
         step = live.steps.spec(position)
         if step.if_ and not self._host.evaluate_condition(live, position, step.if_):
             return b"null"
-        now_ms = self.now_ms()
-        running = live.running[position] = RunningStep(position, step, number, number - 1, now_ms, now_ms)
-        live.first_attempt_ms[position] = now_ms - round(MS * spent_s)
+        now_ms = live.clock.now_ms()
+        running = RunningStep(position, step, attempt.number, attempt.number - 1, now_ms, now_ms)
+        running.foreign_errors = list(decode_errors(step.id, attempt.errors))
+        live.running[position] = running
+        live.first_attempt_ms[position] = now_ms - round(MS * attempt.spent_s)
         try:
             result = await self._host.run_attempt(live, running)
         finally:
             del live.running[position], live.first_attempt_ms[position]
         if isinstance(result, AttemptFailed):
-            return result
+            return self._describe_failure(running, result)
         assert isinstance(result, AttemptReturned), "a nested map stays in batches"
         return live.results.serialize(result.value)
+
+    def _describe_failure(self, running: RunningStep, result: AttemptFailed) -> FailedTry:
+        if result.retry_at_ms is None:
+            return FailedTry(result.failure)
+        now_ms = self._live.clock.now_ms()
+        error = encode_error(running.describe_failure(result, now_ms))
+        return FailedTry(result.failure, max(0.0, result.retry_at_ms - now_ms) / MS, error)

@@ -12,11 +12,11 @@ import anyio
 from coterie.engine.distributed.batches import mask_text
 from coterie.engine.distributed.runner_commands import print_line
 from coterie.engine.executor.clock import MS
-from coterie.engine.executor.state import AttemptFailed
 from coterie.engine.functions.messages import encode_json_bytes
 from coterie.engine.functions.values import to_json_or_document
 from coterie.engine.queue.connection import Connection
-from coterie.engine.queue.item_calls import ItemCalls
+from coterie.engine.queue.item_calls import FailedTry, ItemCalls, ItemTry
+from coterie.engine.queue.memory_limit import MemoryLimit
 from coterie.engine.queue.results import Results
 from coterie.formats.file_archive import Scan, scan_outputs
 from coterie.formats.lists.executor_frames import GIVE_BACK_S, INLINE_BYTES_MAX, LEASE_BYTES_MAX, FromExecutor
@@ -38,7 +38,8 @@ class _Lease:
 class Lane:
     """The methods raise OSError, UserError or PilotGone."""
 
-    def __init__(self, calls: ItemCalls, connection: Connection, results: Results) -> None:
+    def __init__(self, calls: ItemCalls, connection: Connection, results: Results, memory: MemoryLimit) -> None:
+        self._memory = memory
         self._calls = calls
         self._connection = connection
         self._results = results
@@ -79,7 +80,8 @@ class Lane:
         started_ms = time.time_ns() // 1_000_000
         started_at = time.monotonic()
         lease.running = position
-        result = await self._calls.run(position, item.text, attempt["number"], attempt["spent_s"])
+        item_try = ItemTry(position, attempt["number"], attempt["spent_s"], attempt["errors"])
+        result = await self._calls.run(item_try, item.text)
         lease.running = None
         row = Row(position, "", 0, "", started_ms, round(MS * (time.monotonic() - started_at)))
         scan = _scan(outbox)
@@ -90,14 +92,15 @@ class Lane:
         if scan.entries:
             shutil.rmtree(outbox)
 
-    async def _return_failure(self, lease: _Lease, row: Row, item: Item, result: AttemptFailed, outbox: Path) -> None:
+    async def _return_failure(self, lease: _Lease, row: Row, item: Item, result: FailedTry, outbox: Path) -> None:
         failure = result.failure
         pause_s = failure.retry_after_s or 0.0
         lease.is_over |= bool(pause_s)
         print_line(f"Failed: {self._calls.name_item(row.position)}: {failure.summary}")
-        if result.retry_at_ms is not None:
-            delay_s = max(0.0, result.retry_at_ms - self._calls.now_ms()) / MS
-            fields = {"is_final": False, "pause_s": pause_s, "delay_s": delay_s}
+        if self._memory.problem:
+            self._connection.send(FromExecutor.NOTICE, topic="memory", text=self._memory.problem)
+        if result.delay_s is not None:
+            fields = {"is_final": False, "pause_s": pause_s, "delay_s": result.delay_s, "error": result.error}
             self._connection.send(FromExecutor.ENDED, b"", position=row.position, has_failed=True, row=None, **fields)
             return
         shown = json.dumps(to_json_or_document(json.loads(item.text)), ensure_ascii=False)

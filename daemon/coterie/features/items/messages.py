@@ -7,10 +7,11 @@ from math import inf
 from typing import Annotated, Any, Final, Literal, Protocol
 
 import trio
-from pydantic import Field, TypeAdapter, ValidationError
+from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 
 from coterie.features.items.journal.journal import Cursor, Excerpt
-from coterie.features.items.ledger.leases import Lease, Verdict
+from coterie.features.items.ledger.leases import Lease, Retry, Verdict
+from coterie.formats.lists.executor_frames import RETRY_ERROR_CHARS_MAX
 from coterie.formats.lists.records import FRAME_BYTES_MAX, FRAME_HEADER
 from coterie.node.ports.network import Unreachable
 from coterie_protocols.errors import BadMessage
@@ -23,6 +24,12 @@ OPENING_BYTES_MAX: Final = 32 * 1024**2
 """The limit of a stream's first message, whose sender has not shown a claim yet."""
 LINK_FAILURES: Final = (Unreachable, BadMessage, trio.BrokenResourceError, trio.TooSlowError)
 _Lane = Annotated[int, Field(ge=0, lt=LANES_MAX)]
+
+
+def _check_retry(retry: Retry) -> Retry:
+    if not 0 <= retry.delay_s < inf or len(retry.error) > RETRY_ERROR_CHARS_MAX:
+        raise ValueError("a retry has an invalid delay, or too long an error")
+    return retry
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +70,7 @@ class Report:
     running: int | None = None
     closes_group: bool = False
     pauses: dict[int, Annotated[float, Field(gt=0, allow_inf_nan=False)]] = field(default_factory=dict[int, float])
-    delays: dict[int, Annotated[float, Field(ge=0, allow_inf_nan=False)]] = field(default_factory=dict[int, float])
+    retries: dict[int, Annotated[Retry, AfterValidator(_check_retry)]] = field(default_factory=dict[int, Retry])
     is_cut_short: bool = False
     type: Literal["report"] = "report"
 

@@ -18,6 +18,7 @@ GIVE_BACK_S: Final = 0.3
 """A lease that has taken this long starts no further try, because another lane may be free."""
 LEASE_BYTES_MAX: Final = 4 * INLINE_BYTES_MAX
 """Nor does one that has returned this much."""
+RETRY_ERROR_CHARS_MAX: Final = 1000
 
 
 class ToExecutor(StrEnum):
@@ -43,7 +44,8 @@ class FromExecutor(StrEnum):
     ENDED = "ended"
     """The try of `position` has ended, and `has_failed` or not. Its `row` and output are here if they are small.
 
-    A failed try can have asked for `pause_s`, chosen the `delay_s` of its retry, or said that it `is_final`.
+    A failed try can have asked for `pause_s`, chosen the `delay_s` of its retry and an `error` for that to
+    read, or said that it `is_final`.
     """
     SLOW = "slow"
     """The try of `position` is still running, and no later one of its lease will start."""

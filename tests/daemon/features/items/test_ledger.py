@@ -5,7 +5,7 @@ from math import inf
 
 import pytest
 
-from coterie.features.items.ledger.leases import Accepted, Step, Verdict
+from coterie.features.items.ledger.leases import Accepted, Retry, Step, Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.ledger.machines import ASIDE_S_MIN, OWN_FAILURES_MAX
 from coterie.formats.lists.plan import Plan
@@ -50,12 +50,14 @@ def get_position(lease):
     return attempt.position
 
 
-def test_a_try_can_choose_the_delay_of_its_retry_and_learns_the_time_that_is_spent():
+def test_a_try_can_choose_the_delay_of_its_retry_and_learns_the_time_and_errors_so_far():
     desk = Desk(Plan(total=1, retries=1), "a")
-    desk.ledger.report("a", desk.ask("a").request, {0: Verdict.FAILED}, None, 1.0, delays={0: 90.0})
+    desk.ledger.report("a", desk.ask("a").request, {0: Verdict.FAILED}, None, 1.0, retries={0: Retry(90.0, "busy")})
     assert desk.ledger.find_deadline(1.0) == 91
     desk.now = 91.0
-    assert desk.ask("a").tries[0].spent_s == 91
+    [attempt] = desk.ask("a").tries
+    assert attempt.spent_s == 91
+    assert attempt.errors == ("busy",)
 
 
 def test_an_item_that_may_have_started_is_not_leased_again_at_most_once():

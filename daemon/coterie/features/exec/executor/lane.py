@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from coterie.engine.queue.connection import Connection, PilotGone
+from coterie.engine.queue.memory_watch import POLL_INTERVAL_S, MemoryWatch
 from coterie.engine.queue.results import Results
-from coterie.features.exec.executor.memory import POLL_INTERVAL_S, MemoryWatch
 from coterie.features.exec.executor.requests import Requests, Retry
 from coterie.features.exec.executor.trees import Tree, Trees, decompress
 from coterie.features.exec.job.capture import FileCapture

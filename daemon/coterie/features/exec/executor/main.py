@@ -8,9 +8,9 @@ from contextlib import suppress
 from pathlib import Path
 
 from coterie.engine.queue.connection import Connection, PilotGone
+from coterie.engine.queue.memory_watch import MemoryWatch
 from coterie.engine.queue.thread_limits import limit_threads
 from coterie.features.exec.executor.lane import Lane, Shared
-from coterie.features.exec.executor.memory import MemoryWatch
 from coterie.features.exec.executor.trees import Trees
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.launcher import Launcher

@@ -207,7 +207,7 @@ class Dispatcher:
                 report.verdicts,
                 report.running,
                 trio.current_time(),
-                delays=report.delays,
+                retries=report.retries,
                 is_cut_short=report.is_cut_short,
             )
         machine = self._node.members.get_name(session.member)

@@ -26,6 +26,7 @@ class Work:
     """Whether it has to run alone on its pilot."""
     first_granted_at: float = inf
     """Of the first try that has failed."""
+    errors: tuple[str, ...] = ()
 
 
 @dataclass(slots=True)

@@ -15,6 +15,16 @@ class Try:
     """Whether it is to be recorded as killed without starting, because it has already cost its group a pilot."""
     spent_s: float = 0.0
     """How long ago the item's first failed try was granted, as far as this dispatcher knows."""
+    errors: tuple[str, ...] = ()
+    """The latest `Retry.error` values of the item, as far as this dispatcher knows."""
+
+
+@dataclass(frozen=True, slots=True)
+class Retry:
+    """What a failed try has chosen for the next one. The ledger passes the `error` on without reading it."""
+
+    delay_s: float
+    error: str
 
 
 class Step(StrEnum):

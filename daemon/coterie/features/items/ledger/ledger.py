@@ -14,8 +14,8 @@ Invariants, which `check_invariants` verifies:
 
 import heapq
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from math import ceil, inf
 from types import MappingProxyType
 from typing import Final
@@ -23,62 +23,21 @@ from typing import Final
 from coterie.features.items.ledger.backlog import Backlog, Work
 from coterie.features.items.ledger.group import Group
 from coterie.features.items.ledger.hosts import LATENESS_S_MAX, Hosts
-from coterie.features.items.ledger.leases import Accepted, Lease, Step, Try, Verdict
+from coterie.features.items.ledger.leases import Accepted, Lease, Retry, Step, Try, Verdict
 from coterie.features.items.ledger.machines import Failure, Machines
+from coterie.features.items.ledger.pilot_state import LEASE_ITEMS_MAX, HeldLease, PilotState
 from coterie.formats.lists.host_names import find_host
 from coterie.formats.lists.plan import Plan
 from coterie.formats.retry_delays import compute_retry_delay
 
-LEASE_S: Final = 0.2
-"""A lease has as many items as are expected to take this long, so that short ones need no round trip each."""
-LEASE_ITEMS_MAX: Final = 256
 LANES_PER_SLOT_MAX: Final = 128
 WAITING_LANES_PER_SLOT: Final = 8
 """The default with a host rate, whose items mostly wait for servers."""
 PAUSE_S_MAX: Final = 3600.0
-_NO_DELAYS: Final = MappingProxyType[int, float]({})
+ERRORS_KEPT_MAX: Final = 10
+_NO_RETRIES: Final = MappingProxyType[int, Retry]({})
 _FORGOTTEN: Final = Failure("", -1)
 """A failure that only an earlier dispatcher has seen."""
-
-
-@dataclass(slots=True)
-class _Held:
-    """A lease, with the items on which its pilot has not reported yet."""
-
-    lease: Lease
-    work: dict[int, Work]
-    granted_at: float
-
-
-@dataclass(slots=True)
-class _Pilot:
-    machine: str
-    slots: int = 0
-    is_ready: bool = False
-    """Whether its set-up has ended."""
-    has_had_slots: bool = False
-    """Its machine lends them a moment after the set-up."""
-    requests: dict[int, int] = field(default_factory=dict[int, int])
-    """The number of each unanswered request, by lane."""
-    held: dict[int, _Held] = field(default_factory=dict[int, _Held])
-    """By request."""
-    groups: dict[int, Group] = field(default_factory=dict[int, Group])
-    """By lane."""
-    lease_size: int = 1
-    is_exclusive: bool = False
-    """Whether what it was given last has to run alone."""
-
-    @property
-    def load(self) -> float:
-        return len(self.held) / max(1, self.slots)
-
-    def iter_work(self) -> Iterator[Work]:
-        """Yield what goes back to the backlog if the pilot leaves."""
-        for group in self.groups.values():
-            yield group.head
-        for held in self.held.values():
-            if held.lease.step is Step.SEPARATE:
-                yield from held.work.values()
 
 
 class Ledger:
@@ -106,11 +65,11 @@ class Ledger:
         is_fresh = bytearray(len(is_finished))
         is_fresh[:: self._group_size] = is_finished[:: self._group_size].translate(b"\1\0" + bytes(254))
         self._backlog = Backlog(is_fresh, plan.pack_starts, hosts, budget)
-        self._pilots: dict[str, _Pilot] = {}
+        self._pilots: dict[str, PilotState] = {}
         self._expected: Mapping[str, int] = {}
         self._lease_count = 0
         self._next_start_at = starts_at
-        self._last_start: _Held | None = None
+        self._last_start: HeldLease | None = None
         self._isolating: str | None = None
         """The pilot that gets no other items, so that it becomes idle for the suspects."""
         self._killers: set[int] = set()
@@ -191,7 +150,7 @@ class Ledger:
         Groups start again. A lease whose items are no longer its own still counts toward `plan.jobs` until it ends.
         """
         self.leave(claim)
-        pilot = self._pilots[claim] = _Pilot(machine)
+        pilot = self._pilots[claim] = PilotState(machine)
         for lease in leases:
             if lease.step is Step.CLOSE_GROUP or lease.request in pilot.held:
                 continue
@@ -319,7 +278,7 @@ class Ledger:
             taken.append(work)
         return taken
 
-    def _size_lease(self, pilot: _Pilot) -> int:
+    def _size_lease(self, pilot: PilotState) -> int:
         if self._plan.rate or self._hosts is not None:
             return 1
         size = min(pilot.lease_size, self._plan.batch_size or LEASE_ITEMS_MAX)
@@ -327,7 +286,7 @@ class Ledger:
             return size
         return max(1, min(size, len(self._backlog) // (self._lease_count + 1)))  # so that all lanes end together
 
-    def _continue_group(self, pilot: _Pilot, now: float) -> Lease | None:
+    def _continue_group(self, pilot: PilotState, now: float) -> Lease | None:
         busy = {held.lease.lane for held in pilot.held.values()} if pilot.groups else set[int]()
         for lane, group in pilot.groups.items():
             if lane in pilot.requests and lane not in busy and group.due_at <= now:
@@ -337,7 +296,7 @@ class Ledger:
                 return self._grant(pilot, lane, taken, step if taken else Step.CLOSE_GROUP, now)
         return None
 
-    def _grant(self, pilot: _Pilot, lane: int, taken: list[Work], step: Step, now: float) -> Lease:
+    def _grant(self, pilot: PilotState, lane: int, taken: list[Work], step: Step, now: float) -> Lease:
         tries = tuple(self._build_try(work, now) for work in taken)
         is_near_end = step in (Step.SEPARATE, Step.CLOSE_GROUP) and len(self._backlog) <= self._lease_count
         lease = Lease(pilot.requests.pop(lane), lane, tries, step, is_near_end)
@@ -350,12 +309,11 @@ class Ledger:
     def _build_try(self, work: Work, now: float = -inf) -> Try:
         is_skipped = work.position in self._killers
         number = self._plan.retries + 1 if is_skipped else len(work.failures) + 1
-        return Try(
-            work.position, number, number > self._plan.retries, is_skipped, max(0.0, now - work.first_granted_at)
-        )
+        spent_s = max(0.0, now - work.first_granted_at)
+        return Try(work.position, number, number > self._plan.retries, is_skipped, spent_s, work.errors)
 
-    def _hold(self, pilot: _Pilot, lease: Lease, taken: Iterable[Work], now: float) -> _Held:
-        held = pilot.held[lease.request] = _Held(lease, {work.position: work for work in taken}, now)
+    def _hold(self, pilot: PilotState, lease: Lease, taken: Iterable[Work], now: float) -> HeldLease:
+        held = pilot.held[lease.request] = HeldLease(lease, {work.position: work for work in taken}, now)
         self._lease_count += 1
         if self._hosts is not None:
             for position in held.work:
@@ -395,13 +353,13 @@ class Ledger:
         running: int | None,
         now: float,
         *,
-        delays: Mapping[int, float] = _NO_DELAYS,
+        retries: Mapping[int, Retry] = _NO_RETRIES,
         is_cut_short: bool = False,
     ) -> list[Accepted]:
         """Apply the verdicts on tries of a lease, by position, and return the items that thereby have their results.
 
         The lease ends unless an item is still `running`. All its other items were not started, unless it
-        `is_cut_short`. `delays` has the seconds until the retries of failed tries that have chosen their own.
+        `is_cut_short`. `retries` has those that failed tries have chosen themselves.
         """
         pilot = self._pilots[claim]
         held = pilot.held.get(request)
@@ -414,7 +372,7 @@ class Ledger:
             del pilot.held[request]
             self._lease_count -= 1
         if ended or held.work:
-            self._resize_leases(pilot, len(ended), now - held.granted_at)
+            pilot.resize_leases(len(ended), now - held.granted_at)
         elif held is self._last_start and unstarted:
             self._next_start_at = now  # its start is unused, and no later one has been granted
         if held.lease.step is not Step.SEPARATE:
@@ -426,15 +384,12 @@ class Ledger:
                 self._backlog.put(work, -inf)
         for work, _ in ended:
             work.first_granted_at = min(work.first_granted_at, held.granted_at)
-        results = (self._judge(pilot, work, verdict, now, delays.get(work.position)) for work, verdict in ended)
+        results = (self._judge(pilot, work, verdict, now, retries.get(work.position)) for work, verdict in ended)
         return [result for result in results if result is not None]
 
-    def _resize_leases(self, pilot: _Pilot, count: int, took_s: float) -> None:
-        """Grow gradually, because the first items can be much shorter than the rest."""
-        expected = count * LEASE_S / max(took_s, 1e-6)
-        pilot.lease_size = max(1, min(round(expected), 4 * pilot.lease_size, LEASE_ITEMS_MAX))
-
-    def _judge(self, pilot: _Pilot, work: Work, verdict: Verdict, now: float, delay_s: float | None) -> Accepted | None:
+    def _judge(
+        self, pilot: PilotState, work: Work, verdict: Verdict, now: float, retry: Retry | None
+    ) -> Accepted | None:
         work.is_suspect = verdict is Verdict.KILLED_WITH_OTHERS
         if work.is_suspect:
             self._lose(work)
@@ -444,14 +399,18 @@ class Ledger:
             self.machines.record_success(pilot.machine, work.failures, now)
         elif tries <= self._plan.retries and verdict is not Verdict.FINAL:
             work.failures += (self.machines.record_failure(pilot.machine),)
-            self._backlog.put(work, now + (compute_retry_delay(tries) if delay_s is None else delay_s))
+            delay_s = compute_retry_delay(tries)
+            if retry is not None:
+                delay_s = retry.delay_s
+                work.errors = (*work.errors, retry.error)[-ERRORS_KEPT_MAX:]
+            self._backlog.put(work, now + delay_s)
             return None
         else:
             self.failed_count += 1
         return self._finish(Accepted(work.position, tries, is_repeated=verdict is not Verdict.SUCCEEDED))
 
     def _report_on_group(
-        self, pilot: _Pilot, held: _Held, ended: list[tuple[Work, Verdict]], unstarted: list[Work], now: float
+        self, pilot: PilotState, held: HeldLease, ended: list[tuple[Work, Verdict]], unstarted: list[Work], now: float
     ) -> list[Accepted]:
         group = pilot.groups[held.lease.lane]
         group.pending.extendleft(reversed(unstarted))

@@ -3,7 +3,7 @@
 from collections import deque
 from dataclasses import dataclass, field, replace
 
-from coterie.features.items.ledger.leases import Lease, Step, Verdict
+from coterie.features.items.ledger.leases import Lease, Retry, Step, Verdict
 from coterie.features.items.messages import Notice, Outbox, Report, Request
 from coterie.formats.lists.records import Record
 
@@ -20,7 +20,7 @@ class Progress:
     verdicts: dict[int, Verdict] = field(default_factory=dict[int, Verdict])
     records: list[Record] = field(default_factory=list[Record])
     pauses: dict[int, float] = field(default_factory=dict[int, float])
-    delays: dict[int, float] = field(default_factory=dict[int, float])
+    retries: dict[int, Retry] = field(default_factory=dict[int, Retry])
     is_cut_short: bool = False
     """Whether tries that have no verdict may have started."""
 
@@ -72,7 +72,7 @@ class Reports:
             running,
             closes_group,
             progress.pauses,
-            progress.delays,
+            progress.retries,
             progress.is_cut_short,
         )
         data = b"".join(record.encode() for record in progress.records)
@@ -81,7 +81,7 @@ class Reports:
         progress.verdicts = {}
         progress.records = []
         progress.pauses = {}
-        progress.delays = {}
+        progress.retries = {}
         progress.unreported &= {running}
         if running is None:
             del self.active[lease.request]

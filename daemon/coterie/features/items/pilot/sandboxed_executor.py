@@ -11,13 +11,13 @@ import trio
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.engine.retry import DELAY_S_MAX
-from coterie.features.items.ledger.leases import Try, Verdict
+from coterie.features.items.ledger.leases import Retry, Try, Verdict
 from coterie.features.items.ledger.ledger import PAUSE_S_MAX
 from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, NeedsSerialPilot
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.formats.file_archive import CHUNK_BYTES
-from coterie.formats.lists.executor_frames import INLINE_BYTES_MAX, FromExecutor, ToExecutor
+from coterie.formats.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, ToExecutor
 from coterie.formats.lists.plan import Item, Piece, name_pack
 from coterie.formats.lists.records import (
     Part,
@@ -199,7 +199,8 @@ class SandboxedExecutor:
         if has_failed and frame["pause_s"] > 0:
             progress.pauses[position] = min(float(frame["pause_s"]), PAUSE_S_MAX)
         if has_failed and frame.get("delay_s", -1) >= 0:
-            progress.delays[position] = min(float(frame["delay_s"]), DELAY_S_MAX)
+            error = self.mask(str(frame["error"]), RETRY_ERROR_CHARS_MAX)
+            progress.retries[position] = Retry(min(float(frame["delay_s"]), DELAY_S_MAX), error)
         if frame["row"] is not None:
             row, data = decode_record_untrusted(frame["row"], data)
             if row.parts:
