@@ -14,7 +14,7 @@ import trio.testing
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis, issue_certificate
-from coterie_protocols.clock.ops import SERVER_LABEL, Role, RunId, Submit
+from coterie_protocols.clock.ops import SERVER_LABEL, TEMPORARY_LABEL, Role, RunId, Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.settings import ReplicaSettings
@@ -64,6 +64,7 @@ class Member:
     version: int = VERSION
     machine: MachineStatus | None = None
     is_invited_server: bool = False
+    is_temporary: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +106,7 @@ class NewCoterie:
             coterie=coterie,
             invite=invite.peer_id,
             roles=member.roles,
-            labels=(SERVER_LABEL,) * member.is_invited_server,
+            labels=(SERVER_LABEL,) * member.is_invited_server + (TEMPORARY_LABEL,) * member.is_temporary,
             expires_ms=EXPIRES_MS,
             uses=1,
         )

@@ -191,6 +191,7 @@ Scheduling and failover:
 Machines:
   coterie_protocols.replica.finality.voter_selection:DEFAULT_VOTERS_MAX: Voters that are chosen automatically
   coterie_protocols.clock.decisions:VOTERS_MAX: Voters that you can choose
+  coterie_protocols.replica.members.temporary_removal:ABSENCE_S: Absence after which a temporary machine is removed
   coterie.cluster.daemon_service:INVITE_VALID_S_MAX: Longest validity of an invitation
   coterie.cluster.members.membership:REPLACEMENT_VALID_S: Validity of the invitation for a replacement machine
   coterie.cluster.members.readable_secrets:BLOBS_READ_MAX:

@@ -92,6 +92,8 @@ class InviteBody(_Body):
     valid_s: Annotated[float, Field(gt=0.0, le=VALID_S_MAX, allow_inf_nan=False)] = 86_400.0
     server: bool = False
     """Whether the machine becomes a server."""
+    temporary: bool = False
+    """Whether the machines are expected to vanish. `roles` must then be only `work`."""
 
 
 class UnregisterBody(_Body):

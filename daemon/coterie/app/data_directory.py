@@ -59,6 +59,11 @@ class MembershipRecord:
     """The group key secret from the invitation. It is stored only until this peer is admitted."""
 
     @property
+    def is_temporary(self) -> bool:
+        entry_op = self.events[-1].ops[0]
+        return isinstance(entry_op, Join) and entry_op.certificate.is_temporary
+
+    @property
     def is_invited_server(self) -> bool:
         entry_op = self.events[-1].ops[0]
         return isinstance(entry_op, Join) and entry_op.certificate.is_for_server

@@ -6,7 +6,7 @@ from collections.abc import Container, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.client.calls.client import Client
-from coterie.client.member_slots import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE, count_member_slots
+from coterie.client.member_slots import count_member_slots
 from coterie.client.request import PreparedWorkflow
 from coterie.client.requirements import read_requirements
 from coterie.engine.distributed.checks import NotDistributableError, Placement
@@ -19,6 +19,7 @@ from coterie.engine.nested_handles import find_handles
 from coterie.formats.documents import MemberDocument
 from coterie.formats.generated_steps import name_project
 from coterie.formats.nested_steps import iter_all_steps
+from coterie.formats.releases import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE
 
 if TYPE_CHECKING:
     from coterie.client.sending import Sender

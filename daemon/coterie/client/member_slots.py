@@ -1,15 +1,12 @@
 """Estimates from the list of members how many jobs can run at the same time."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from coterie_protocols.resources import parse_request, parse_resource_label
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MemberDocument
-
-OLDER_RELEASES: Final = frozenset({"", "0.1", "0.2", "0.3", "0.4", "0.5"})
-RELEASES_WITHOUT_QUEUE: Final = OLDER_RELEASES | {"0.6"}
 
 
 def count_member_slots(member: "MemberDocument", labels: Sequence[str]) -> int:

@@ -16,7 +16,12 @@ from coterie.cluster.diagnosis.internals import ClockLogView, RankingView, build
 from coterie.cluster.diagnosis.voter_risks import find_voter_risk
 from coterie.cluster.interface import ArtifactSource, MapSummary, Values
 from coterie.cluster.job_view_cache import JobViewCache
-from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
+from coterie.cluster.members.invitations import (
+    InvitationTerms,
+    check_temporary_invitation,
+    make_invitation,
+    select_contacts,
+)
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
@@ -57,7 +62,7 @@ from coterie.node.ports.tasks import Logs
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.node.transfer.fetch_server import UploadProgress, read_blob
 from coterie.system.wall_clock import format_rfc3339, unix_ms
-from coterie_protocols.clock.ops import LABELS_MAX, ROLES, SERVER_LABEL, Artifact, Role, RunId
+from coterie_protocols.clock.ops import LABELS_MAX, ROLES, SERVER_LABEL, TEMPORARY_LABEL, Artifact, Role, RunId
 from coterie_protocols.errors import (
     LOST_ADMIN_HINT,
     MISSING_ROLE_HINT,
@@ -148,6 +153,7 @@ class DaemonService:
             unverified_removal=self._describe_unverified_removal(),
             addresses=tuple(f"{address}/p2p/{replica.me}" for address in self.network.addresses()),
             members=len(replica.members),
+            vanished=sum(map(replica.members.has_vanished, replica.members)),
             connected=len(self.network.connected() & replica.members.keys()),
             events=replica.log.event_count,
             digest=replica.log.digest(),
@@ -412,6 +418,8 @@ class DaemonService:
                 "an invitation for a server admits one machine, with the roles of a server",
                 "omit --uses and --role; to add roles later, use: coterie peer role",
             )
+        if TEMPORARY_LABEL in labels:
+            check_temporary_invitation(self._replica, roles)
         if len(labels) > LABELS_MAX or not 1 <= uses <= 1_000_000 or not 0 < valid_s <= INVITE_VALID_S_MAX:
             raise UserError(
                 "the number of labels, the number of uses or the validity period is out of range",

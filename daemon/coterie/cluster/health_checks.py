@@ -23,6 +23,7 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
 from coterie.formats.findings import group_findings, identify_cause
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
+from coterie.formats.releases import RELEASES_WITHOUT_QUEUE
 from coterie.node.network.addresses import is_loopback
 from coterie.node.network.path_advice import RELAY_HINT, Member
 from coterie.node.network.report import NetworkReport
@@ -83,6 +84,7 @@ class HealthChecks:
             yield CheckView("members", "fail", status.unverified_removal, "for the steps, run: coterie recovery status")
         else:
             yield check_members(members)
+            yield from check_releases(members)
             yield from check_voters(status)
         if status.unsafe_members:
             fix = "upgrade them, or remove their `work` and `submit` roles"
@@ -282,7 +284,7 @@ def check_draining(members: Sequence[MemberView]) -> Iterator[CheckView]:
 
 def check_members(members: Sequence[MemberView]) -> CheckView:
     """Report whether the other members are online and connected."""
-    others = [member for member in members if member.state != "self"]
+    others = _list_expected(members)
     connected = sum(member.connected for member in others)
     message = f"{connected} of {len(others)} other machines connected"
     if offline := [member.name for member in others if member.state in ("gone", "suspect")]:
@@ -296,6 +298,16 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
         fix = "run `coterie network status`"
         return CheckView("members", "warn", message, fix)
     return CheckView("members", "ok", message if others else "no other machines; add one with `coterie invite`")
+
+
+def check_releases(members: Sequence[MemberView]) -> Iterator[CheckView]:
+    """Name the machines that run jobs, but cannot help with this one's lists and maps."""
+    workers = (member for member in _list_expected(members) if "work" in member.roles)
+    if older := [member.name for member in workers if member.version in RELEASES_WITHOUT_QUEUE]:
+        message = (
+            f"these machines cannot help with lists and maps, because they are before 0.7.0: {format_names(older)}"
+        )
+        yield CheckView("releases", "warn", message, "run: coterie peer upgrade HOST...")
 
 
 def check_voters(status: StatusView) -> Iterator[CheckView]:
@@ -361,8 +373,14 @@ def check_repositories(discovery: DiscoveryView, outages: Mapping[str, str] = {}
 
 def list_other_members(members: Sequence[MemberView]) -> list[Member]:
     """Return what the network's diagnosis needs to know about the other members."""
-    others = (member for member in members if member.state != "self")
+    others = _list_expected(members)
     return [Member(member.peer, member.name or member.peer, member.state == "alive") for member in others]
+
+
+def _list_expected(members: Sequence[MemberView]) -> list[MemberView]:
+    """Return the other members, without the temporary ones that have vanished."""
+    others = (member for member in members if member.state != "self")
+    return [member for member in others if member.state == "alive" or not member.is_temporary]
 
 
 def check_reachability(verdict: Verdict, all_connected: bool) -> Iterator[CheckView]:

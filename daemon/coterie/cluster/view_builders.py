@@ -364,6 +364,7 @@ def build_member_view(
         capacity=None if machine is None else _build_capacity_view(machine, reserved),
         version=name_release(replica.members.get_version(peer)),
         is_voter=peer in replica.finality.voters,
+        is_temporary=member.is_temporary,
     )
 
 

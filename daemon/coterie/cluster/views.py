@@ -432,6 +432,8 @@ class StatusView:
     """Set if the quorum depends on machines that sleep. `voters_fix` has the remedy."""
     voters_fix: str = ""
     is_synced: bool = False
+    vanished: int = 0
+    """How many of the `members` are temporary and offline."""
     """Whether this machine has had all events of another one at some time since the daemon started."""
     accepts_packed_trees: bool = False
     """Whether the releases of all members allow a source tree whose files are only in its Git pack."""

@@ -77,6 +77,7 @@ class StatusDocument(TypedDict):
     voters_warning: NotRequired[str]
     voters_fix: NotRequired[str]
     is_synced: NotRequired[bool]
+    vanished: NotRequired[int]
     accepts_packed_trees: NotRequired[bool]
     accepts_limited_history: NotRequired[bool]
     schema: Literal["coterie.status/1"]
@@ -118,6 +119,7 @@ class MemberDocument(TypedDict):
     capacity: NotRequired[CapacityDocument | None]
     version: NotRequired[str]
     is_voter: NotRequired[bool]
+    is_temporary: NotRequired[bool]
 
 
 class FormerMemberDocument(TypedDict):

@@ -49,6 +49,8 @@ SERVER_ROLES: Final[frozenset[Role]] = frozenset({"server", "submit", "vouch", "
 """The roles that are granted with `server`, so that older peers also let a server poll, run jobs and vouch."""
 SERVER_LABEL: Final = "coterie:server"
 """Marks the invitation of a server. It is a label, because all releases sign and pass on those."""
+TEMPORARY_LABEL: Final = "coterie:temporary"
+"""Marks the invitation of a machine that is expected to vanish."""
 
 OPS_MAX = 64
 NEEDS_MAX = 512
@@ -101,9 +103,13 @@ class Certificate:
         return SERVER_LABEL in self.labels and self.uses == 1
 
     @property
+    def is_temporary(self) -> bool:
+        return TEMPORARY_LABEL in self.labels and self.roles == ("work",)
+
+    @property
     def offered_labels(self) -> tuple[str, ...]:
         """The `runs-on` labels of the invited peer."""
-        return tuple(label for label in self.labels if label != SERVER_LABEL)
+        return tuple(label for label in self.labels if label not in (SERVER_LABEL, TEMPORARY_LABEL))
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,6 +66,7 @@ class Authority:
         "ranking",
         "revoked_joins",
         "rules_from",
+        "temporary",
     )
 
     def __init__(
@@ -79,6 +80,7 @@ class Authority:
         ranking: Iterable[PeerId] | None = None,
     ) -> None:
         self.members = members
+        self.temporary = frozenset(peer for peer, member in members.items() if member.is_temporary)
         self.ranking = tuple(peer for peer in (members if ranking is None else ranking) if peer in members)
         """The current members, the most senior first."""
         self.rules_from = rules_from
@@ -99,6 +101,10 @@ class Authority:
         """Return whether the peer currently has the role."""
         member = self.members.get(peer)
         return member is not None and role in member.roles
+
+    def is_temporary(self, peer: PeerId) -> bool:
+        """Return whether the peer is a member on which nothing may depend."""
+        return peer in self.temporary
 
     def had_role(self, event: Header, role: Role) -> bool:
         """Return whether the author had the role when it wrote the event. This determines which ops are effective."""

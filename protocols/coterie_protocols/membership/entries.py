@@ -34,6 +34,7 @@ class Member:
     version: int = 1
     """The protocol version with which the peer joined."""
     is_invited_server: bool = False
+    is_temporary: bool = False
 
 
 Members = dict[PeerId, Member]
@@ -191,4 +192,5 @@ def _member_from_join(header: Header, op: Join) -> Member:
         certificate.uses,
         op.version,
         certificate.is_for_server,
+        certificate.is_temporary,
     )

@@ -17,6 +17,7 @@ The main components are:
 - `revoked_joins`: removes peers admitted by a revoked invitation
 - `departures`: confirms that an admin has left
 - `server_upkeep`: grants the role `server`, and names the servers as the voters
+- `temporary_removal`: removes temporary members that have vanished
 - `group_keys`: maintains the key shared by the current members
 - `name_publisher`: publishes this machine's name
 - `local_requests`: handles requests of the local user and runner
@@ -66,6 +67,7 @@ from coterie_protocols.replica.members.name_publisher import NamePublisher
 from coterie_protocols.replica.members.removal_notices import RemovalNotices
 from coterie_protocols.replica.members.revoked_joins import RevokedJoins
 from coterie_protocols.replica.members.server_upkeep import ServerUpkeep
+from coterie_protocols.replica.members.temporary_removal import TemporaryRemoval
 from coterie_protocols.replica.message_dispatch import MessageDispatcher
 from coterie_protocols.replica.offer_acks import OfferAcks
 from coterie_protocols.replica.persistence import DerivedState, Persistence
@@ -228,7 +230,10 @@ class Replica:
             self._recovery,
             self._event_exchange.request_events,
         )
-        self._server_upkeep = ServerUpkeep(members, self._finalizer.selection, self._recovery)
+        self._server_upkeep = ServerUpkeep(
+            members, self._finalizer.selection, self._recovery, self._event_exchange.request_from_any_member
+        )
+        self._temporary_removal = TemporaryRemoval(members, self.scheduler, self._server_upkeep)
         self._requests = LocalRequests(
             self.me,
             self.state,
@@ -490,6 +495,7 @@ class Replica:
             self._decisions.release(reaction)
         self._decisions.copy_blobs(reaction)
         self._finalizer.detect_rollback(reaction)
+        self._temporary_removal.observe(now)
         changed = {run for run, _ in reaction.touched}
         if self._recovery.is_in_progress(now):
             self._decisions.defer(reaction.touched)
@@ -511,6 +517,7 @@ class Replica:
                 self._revoked_joins.remove_when_due(reaction)
                 self._departures.confirm(reaction)
                 self._server_upkeep.write_when_due(reaction)
+                self._temporary_removal.remove_when_due(reaction)
             changed |= self._decide(reaction)
         self.group_keys.update(
             reaction, may_create=not self._recovery.is_in_progress(now) and not self.sync.is_receiving_response
@@ -557,7 +564,7 @@ class Replica:
         else:
             times += self.scheduler.deadline(), self._finalizer.deadline(now)
             if not self.sync.is_receiving_response:
-                times += self.group_keys.deadline(), self._server_upkeep.deadline
+                times += self.group_keys.deadline(), self._server_upkeep.deadline, self._temporary_removal.deadline
             times.append(float("inf") if self.scheduler.stopping else self.starter.deadline(now))
             times.append(now.monotonic if self._decisions else float("inf"))
         self._due = min(times)  # used to detect late timers

@@ -43,7 +43,12 @@ class MemberVersions:
 
     def find_outdated(self, version: int = FINALITY_VERSION) -> list[PeerId]:
         """Return the members that must be upgraded to support `version`, by default for runs to become final."""
-        return [peer for peer in self.state.members if self.is_outdated(peer, version)]
+        outdated = (peer for peer in self.state.members if self.is_outdated(peer, version))
+        return [peer for peer in outdated if not self.has_vanished(peer)]
+
+    def has_vanished(self, peer: PeerId) -> bool:
+        """Return whether a peer is a temporary member that is offline, for which nothing waits."""
+        return peer != self.me and self.state.authority.is_temporary(peer) and not self.presence.is_alive(peer)
 
     def is_outdated(self, member: PeerId, version: int = FINALITY_VERSION) -> bool:
         return self.get_version(member) < version

@@ -59,7 +59,7 @@ def rank_source_fetchers(candidates: Candidates, run: Run) -> tuple[list[PeerId]
     workers = [peer for peer in online if peer != submitter and authority.has_role(peer, "work")]
     ranking = rank_downloaders(run.submission.op.source or run.submission.op.plan, workers)
     runners = ranking if is_for_workers(run) else list(filter(could_run, ranking))
-    return runners, [peer for peer in ranking if peer not in runners]
+    return runners, [peer for peer in ranking if peer not in runners and not authority.is_temporary(peer)]
 
 
 def _rank_replica_holders(candidates: Candidates, result: Header, submitter: PeerId, *, is_cache: bool) -> list[PeerId]:
@@ -69,7 +69,7 @@ def _rank_replica_holders(candidates: Candidates, result: Header, submitter: Pee
     itself, the member nearest to the event replicates them instead. The nearest member also replicates the caches.
     """
     authority = candidates.state.authority
-    online = set(_list_fit_members(candidates))
+    online = set(_list_fit_members(candidates)) - authority.temporary
     online.discard(result.author)
     first = [submitter] if submitter in online and not is_cache else []
     workers = [peer for peer in online if peer not in first and authority.has_role(peer, "work")]
@@ -153,6 +153,7 @@ class BlobReplication:
             # A peer that has just returned may still consider the holder offline.
             me, authority, presence = self.candidates.me, self.candidates.state.authority, self.candidates.presence
             ranking = _rank_by_result(result, (peer for peer in authority.members if authority.has_role(peer, "work")))
+            ranking = [peer for peer in ranking if not authority.is_temporary(peer)]
             others = dict.fromkeys((submitter, *ranking) if artifacts else ranking)
             holders = sorted((peer for peer in others if peer not in (me, result.author)), key=presence.is_offline)
             yield FetchBlobs(large, (result.author,), submitter, tuple(holders[:POSSIBLE_HOLDERS_MAX]), is_backup=True)

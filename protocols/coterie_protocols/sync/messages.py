@@ -84,6 +84,8 @@ REPAIR_VERSION: Final = 8
 """The first version that hands over duties while it is unfit, repairs copies, and follows version 5 of the rules."""
 COMMAND_VERSION: Final = 9
 """The version of release 0.7.0, the first that reads the versioned formats of a command."""
+TEMPORARY_VERSION: Final = 9
+"""The first version that knows temporary members."""
 VERSION: Final = 9
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

@@ -53,7 +53,7 @@ from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import KeepBody, KeptRunView
-from coterie_protocols.clock.ops import SERVER_LABEL
+from coterie_protocols.clock.ops import SERVER_LABEL, TEMPORARY_LABEL
 
 EVENTS_MAX = 1000
 RUNS_MAX = 1000
@@ -249,6 +249,7 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
     async def invite(body: bodies.InviteBody) -> InviteView:
         """Create an invitation token."""
         labels = (*body.labels, SERVER_LABEL) if body.server else body.labels
+        labels = (*labels, TEMPORARY_LABEL) if body.temporary else labels
         return daemon.invite(body.roles, labels, body.uses, body.valid_s)
 
     @routes.post("/v1/store/verify")

@@ -226,6 +226,8 @@ def _advise_new_member(joined: "MembershipRecord", settings: "Settings", *, is_r
 
     if joined.is_invited_server:
         print_message("this machine becomes a server when an admin's machine is next online; see: coterie peer list")
+    elif joined.is_temporary:
+        print_message("this machine is temporary: it is removed once it has been offline for 15 minutes")
     elif not (is_running and warn_about_voters(Client(settings.socket))) and "work" in joined.roles and is_portable():
         print_message(
             "warning: this machine has a battery and may become a voter, so deployments could wait while it sleeps\n"

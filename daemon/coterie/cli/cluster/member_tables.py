@@ -70,6 +70,8 @@ def _list_duties(member: "MemberDocument") -> Iterator[str]:
     yield from (role for role in ("admin", "server") if role in member["roles"])
     if member.get("is_voter"):
         yield "voter"
+    if member.get("is_temporary"):
+        yield "temporary"
 
 
 def _format_labels(labels: set[str]) -> str:

@@ -39,31 +39,47 @@ _since_option = click.option(
 
 def _add_removal_options(command: Command) -> Command:
     """Add the options shared by the commands that remove a member."""
-    return daemon_options(_since_option(_reason_option(yes_option(text_argument("name")(command)))))
+    return daemon_options(_since_option(_reason_option(yes_option(command))))
 
 
 @click.command("remove", epilog="Example:  coterie peer remove laptop --reason 'stolen on Monday'")
 @_add_removal_options
+@click.argument("name", metavar="NAME...", nargs=-1, required=True)
 @click.option("--hand-over", "hands_over", is_flag=True, help="First copy the files that only NAME has.")
-def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str, hands_over: bool) -> None:
-    """Remove the machine NAME immediately and permanently.
+def remove(
+    socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: tuple[str, ...], hands_over: bool
+) -> None:
+    """Remove each machine NAME immediately and permanently.
 
     Its finished results are kept, its running tasks move to other machines, and its unused invitations are revoked. If
     its key was compromised, use --since to invalidate everything it did from that event or run onward.
 
     Prints the files that are lost, and the secrets it had access to. Rotate those, because it may still have copies.
+    With --json, it prints one document for each machine.
     """
+    names = list(dict.fromkeys(name))
+    if not all(map(str.strip, names)):
+        raise UserError("NAME is empty", "check your script for an unset variable")
+    if since and len(names) > 1:
+        raise UserError("--since applies to one machine", "run the command once for each machine")
     client = get_client(socket)
     since = resolve_run_number(client, since)
-    if not yes and sys.stdin.isatty():
-        _require_known(client.members(), name)
-    if not hands_over:
-        warn_about_states(client, name)
-    confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
-    if hands_over and (problem := hand_over(client, name)):
-        raise TryLater(problem, "it was not removed; repeat the command, or omit --hand-over to give those files up")
-    request = {"member": name, "since": since, "reason": reason}
-    document: RemovalDocument = client.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S)
+    for member in names:
+        if len(names) > 1 or (not yes and sys.stdin.isatty()):
+            _require_known(client.members(), member)
+        if not hands_over:
+            warn_about_states(client, member)
+    confirm(f"Remove {', '.join(names)}? {'Each' if names[1:] else 'It'} will need a new invitation to rejoin.", yes)
+    for member in names:
+        if hands_over and (problem := hand_over(client, member)):
+            raise TryLater(
+                problem, "it was not removed; repeat the command, or omit --hand-over to give those files up"
+            )
+        request = {"member": member, "since": since, "reason": reason}
+        _print_removal(client.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S), as_json)
+
+
+def _print_removal(document: "RemovalDocument", as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
@@ -75,6 +91,7 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
 
 @click.command("replace", epilog="Example:  coterie peer replace laptop | ssh new-laptop coterie join -")
 @_add_removal_options
+@text_argument("name")
 def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bool, name: str) -> None:
     """Remove the machine NAME and print an invitation for its replacement.
 

@@ -9,7 +9,7 @@ from coterie.cli.cluster.drain import drain
 from coterie.cli.cluster.init import renew
 from coterie.cli.cluster.member_tables import print_details, print_overview
 from coterie.cli.cluster.membership import ROLES, heir, remove, replace, role
-from coterie.cli.cluster.servers import advise_on_invited_server
+from coterie.cli.cluster.servers import advise_on_invited_server, build_invitation_request
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import format_count, format_local_time, map_peer_names
@@ -69,6 +69,7 @@ class Duration(click.ParamType[float, str]):
 @click.option(
     "--server", is_flag=True, help="Invite one server: a machine that stays on, and is trusted with the forge."
 )
+@click.option("--temporary", is_flag=True, help="Invite machines that only work, and are removed once they vanish.")
 @click.option(
     "--role",
     "roles",
@@ -90,6 +91,7 @@ def invite(
     socket: Path | None,
     as_json: bool,
     server: bool,
+    temporary: bool,
     roles: tuple[str, ...],
     labels: tuple[str, ...],
     uses: int,
@@ -100,9 +102,9 @@ def invite(
 
     Anyone who has the token can use it, so treat it like a password.
     """
-    request = {"roles": roles or ("submit", "work"), "labels": labels, "uses": uses, "valid_s": valid}
+    request = build_invitation_request(labels, server=server, temporary=temporary) | {"uses": uses, "valid_s": valid}
     client = get_client(socket)
-    document = client.invite({**request, "server": True} if server else request)  # older daemons reject the key
+    document = client.invite({**request, "roles": roles} if roles else request)
     if as_json:
         print_json(document)
         return
@@ -113,7 +115,7 @@ def invite(
     print_message("on the new machine: coterie join -d TOKEN")
     if server:
         advise_on_invited_server(client)
-    else:
+    elif not temporary:
         print_message("for a machine that stays on, so that laptops can sleep: coterie invite --server")
     if client.network()["verdict"]["reach"] in ("nearby", "nobody"):
         print_message(

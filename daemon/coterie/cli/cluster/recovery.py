@@ -59,7 +59,8 @@ def status(socket: Path | None, as_json: bool) -> None:
     This command changes nothing.
     """
     client = get_client(socket)
-    status, members = client.status(), client.members()["members"]
+    status = client.status()
+    members = [member for member in client.members()["members"] if not member.get("is_temporary")]
     voters = client.list_voters()["voters"]
     lacks_voter = not all(voter["reachable"] for voter in voters)
     procedures = list(plan_recovery(status, members, lacks_voter=lacks_voter))

@@ -3,6 +3,7 @@
 import shlex
 import sys
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -22,6 +23,15 @@ _SURVIVAL: Final = {
     2: "with two servers as the voters, the second can fail, but deployments wait while the first is down",
 }
 _THREE_SERVERS: Final = "with three servers as the voters, any one of them can fail"
+
+
+def build_invitation_request(labels: Sequence[str], *, server: bool, temporary: bool) -> dict[str, object]:
+    request: dict[str, object] = {"roles": ("work",) if temporary else ("submit", "work"), "labels": labels}
+    if server and temporary:
+        raise UserError("a server cannot be temporary", "pass only one of --server and --temporary")
+    if server or temporary:  # older daemons reject these keys
+        request["server" if server else "temporary"] = True
+    return request
 
 
 def offer_servers_as_voters(client: "Client") -> None:

@@ -53,11 +53,10 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
 
 
 def _print_status(status: StatusDocument, network: str) -> None:
-    is_only_member = status["members"] == 1
+    other_count = status["members"] - 1 - status.get("vanished", 0)
+    is_only_member = other_count == 0
     connections = (
-        "no other machines"
-        if is_only_member
-        else f"{status['connected']} of {status['members'] - 1} other machines connected"
+        "no other machines" if is_only_member else f"{status['connected']} of {other_count} other machines connected"
     )
     free = f"{status['free']} of {format_count(status['slots'], 'slot')} free"
     print_text(

@@ -170,6 +170,8 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     if reason := find_image_rejection(replica, peer, spec):
         return reason
     if not capacity.offers(peer, spec.labels):
+        if is_dispatcher(spec) and replica.members.is_temporary(peer):
+            return "is temporary, so it dispatches no list"
         if COMMAND_LABELS.intersection(spec.labels):
             return "runs a release before 0.7.0, which does not support this job's options"
         if STATE_LABEL in spec.labels:

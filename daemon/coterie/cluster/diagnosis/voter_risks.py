@@ -21,7 +21,7 @@ def find_voter_risk(replica: ReplicaQueries) -> VoterRisk:
     """Judge the voters that are about to take over, so that a warning ends as soon as an admin has acted on it."""
     members, voters = replica.members, replica.finality.desired_voters
     reasons = {peer: reason for peer in members if (reason := _explain_absences(replica, peer))}
-    steady = [peer for peer in members.find_with_role("work") if peer not in reasons and members.is_online(peer)]
+    steady = [peer for peer in members.find_permanent_workers() if peer not in reasons and members.is_online(peer)]
     if len(members) == 1 or reasons.keys().isdisjoint(voters) or is_quorum(voters, steady):
         return VoterRisk()
     unsteady = [f"{members.get_name(peer)} ({reasons.get(peer, 'offline')})" for peer in voters if peer not in steady]

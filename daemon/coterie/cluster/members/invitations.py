@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coterie.cluster.members.views import InviteView
+from coterie.formats.humanize import format_names
 from coterie.node.network.addresses import CIRCUIT, extract_relay_id, is_on_web_port, is_public
 from coterie.node.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339
@@ -30,6 +31,7 @@ from coterie_protocols.membership.invitation import (
     shorten_invitation,
 )
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.sync.messages import TEMPORARY_VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +85,18 @@ def make_invitation(
         raise UserError(f"the invitation would be invalid: {error}", "use fewer or shorter labels") from None
     labels, expires_at = certificate.offered_labels, format_rfc3339(expires_ms)
     return InviteView(token, terms.roles, labels, terms.uses, expires_at, long_token, certificate.is_for_server)
+
+
+def check_temporary_invitation(replica: ReplicaQueries, roles: Iterable[str]) -> None:
+    """Raise UserError unless all members would treat the invited machines as temporary."""
+    if set(roles) != {"work"}:
+        raise UserError("a temporary machine has only the role work", "omit --role and --server")
+    if older := replica.members.find_older_than(TEMPORARY_VERSION):
+        names = format_names(sorted(map(replica.members.get_name, older)))
+        raise UserError(
+            f"machines before 0.7.0 would make a temporary machine a voter: {names}",
+            "upgrade them with `coterie peer upgrade HOST...`, or remove them",
+        )
 
 
 def select_contacts(

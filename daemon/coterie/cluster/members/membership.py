@@ -34,7 +34,7 @@ from coterie.formats.humanize import format_names
 from coterie.formats.short_names import parse_run_name
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.node.ports.blobs import Blobs
-from coterie_protocols.clock.ops import KEYED_ROLES, SERVER_LABEL, SERVER_ROLES, Role
+from coterie_protocols.clock.ops import KEYED_ROLES, SERVER_LABEL, SERVER_ROLES, TEMPORARY_LABEL, Role
 from coterie_protocols.encoding import Cid, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -131,6 +131,7 @@ class MembershipService:
         is_awaited = member in self._replica.members.find_invited_servers()
         is_server = is_awaited or record.roles == SERVER_ROLES
         labels = self._replica.members.get_invited_labels(member) + (SERVER_LABEL,) * is_server
+        labels += (TEMPORARY_LABEL,) * record.is_temporary
         invitation = self.invite(tuple(sorted(record.roles - KEYED_ROLES)), labels, 1, REPLACEMENT_VALID_S, member_name)
         removal = await self.remove(member, since, reason or "replaced by another machine")
         roles_to_set = tuple(sorted(record.roles)) if record.roles & KEYED_ROLES and not is_server else ()

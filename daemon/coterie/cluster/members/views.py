@@ -62,6 +62,7 @@ class MemberView:
     version: str = ""
     """Its release, such as `0.4`, as far as its protocol version tells."""
     is_voter: bool = False
+    is_temporary: bool = False
 
 
 @dataclass(frozen=True, slots=True)

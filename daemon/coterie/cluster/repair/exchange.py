@@ -196,7 +196,7 @@ class RepairServer:
 
 def accepts_copies(replica: ReplicaQueries, member: PeerId) -> bool:
     has_role = replica.members.may(member, "work") or replica.members.may(member, "admin")
-    return has_role and replica.capacity.fitness.is_fit(member)
+    return has_role and not replica.members.is_temporary(member) and replica.capacity.fitness.is_fit(member)
 
 
 def can_hold(replica: ReplicaQueries, member: PeerId, file: File) -> bool:

@@ -7,6 +7,7 @@ holder that is briefly away. Forgetting them can cause a surplus copy, but never
 
 from collections.abc import Iterable, Sequence
 from functools import partial
+from itertools import filterfalse
 from math import inf
 from typing import Final
 
@@ -134,7 +135,8 @@ class Repairer:
         self._offline_since = {peer: self._offline_since.get(peer, now) for peer in offline}
         for peer in self._offline_since:
             self._checked_at.pop(peer, None)
-        return {peer for peer in members if now - self._offline_since.get(peer, now) < AWAY_S_MAX}
+        permanent = filterfalse(members.is_temporary, members)
+        return {peer for peer in permanent if now - self._offline_since.get(peer, now) < AWAY_S_MAX}
 
     def _list_receivers(self) -> list[PeerId]:
         """Return the members that accept copies: servers first, and then those with the most free space."""
@@ -201,7 +203,7 @@ class Repairer:
             if cid in files and peer in counted and self._knows_series(peer, files[cid])
         }
         self._series = {cid: series for cid, series in self._series.items() if cid in self._holders}
-        members = self.client.list_members()
+        members = list(filterfalse(self._node.members.is_temporary, self.client.list_members()))
         # Doubtful answers are confirmed first, so that every member is asked about the files that they no longer cover.
         for member in members:
             if self._checked_at.get(member, -inf) + AWAY_S_MAX <= trio.current_time():

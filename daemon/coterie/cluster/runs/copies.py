@@ -27,7 +27,7 @@ async def wait_for_copy(
     """Wait up to WAIT_S for a member with the `work` role to store the run's plan and source tree."""
     assert run.submission is not None, "only submitted runs are shown"
     sizes = {cid: blobs.get_size(cid) for cid in get_referenced_blobs(run.submission.op) if blobs.has(cid)}
-    workers = [peer for peer in replica.members.find_with_role("work") if peer != replica.me]
+    workers = [peer for peer in replica.members.find_permanent_workers() if peer != replica.me]
     online = [peer for peer in workers if replica.members.is_online(peer) and peer in network.connected()]
     polled = [peer for peer in dict.fromkeys((*replica.capacity.list_source_fetchers(run), *online)) if peer in online]
     is_needed = bool(workers and sizes) and not replica.runs.has_ended(run)

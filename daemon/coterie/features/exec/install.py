@@ -116,7 +116,7 @@ def install(host: FeatureHost) -> None:
             dated = replace(artifact, created_ms=submission.header.time_ms)
             if not await copy_artifact(repair, dated, (), once=True):
                 return InputCopiesView(is_copied=False)
-        has_others = any(peer != node.me for peer in node.members.find_with_role("work"))
+        has_others = any(peer != node.me for peer in node.members.find_permanent_workers())
         return InputCopiesView(is_copied=has_others, need=_find_need(node, _get_run(node, run)))
 
     @routes.get("/v1/exec", tags=["exec"])

@@ -3,7 +3,10 @@
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from coterie.client.member_slots import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE, count_member_slots
+from coterie.cli.render.output import print_message
+from coterie.client.member_slots import count_member_slots
+from coterie.formats.humanize import format_names
+from coterie.formats.releases import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import GIT_LABEL
 
@@ -28,6 +31,7 @@ def select_machines(
 ) -> "list[MemberDocument]":
     """Return those that could run a command, even if they are offline or paused. Raise UserError if there are none."""
     workers = [member for member in members if "work" in member["roles"] and _may_get_slots(member)]
+    workers = [member for member in workers if not (member.get("is_temporary") and _is_away(member))]
     matching = [member for member in workers if count_member_slots({**member, "state": "alive", "slots": 1}, labels)]
     if not matching:
         wish = f" matches --on {','.join(texts)!r} and" if texts else ""
@@ -66,6 +70,20 @@ def explain_batches(members: "Sequence[MemberDocument]", machines: "Sequence[Mem
     online = [member for member in machines if not _is_away(member)]
     names = name_outdated(online)
     return f"the machines that can run this now have a release before 0.7.0: {names}" if names else ""
+
+
+def can_dispatch(members: "Sequence[MemberDocument]") -> bool:
+    return any(
+        "work" in member["roles"] and _may_get_slots(member) and not member.get("is_temporary") for member in members
+    )
+
+
+def warn_about_outdated(machines: "Sequence[MemberDocument]") -> None:
+    if names := [member["name"] for member in machines if _is_outdated(member) and not _is_away(member)]:
+        print_message(
+            f"warning: these machines cannot help, because their release is before 0.7.0: {format_names(names)}; "
+            "run: coterie peer upgrade HOST..."
+        )
 
 
 def _is_outdated(member: "MemberDocument") -> bool:

@@ -9,6 +9,7 @@ from coterie.cli.runs.recorded_names import fetch_recorded_names
 from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
+from coterie.client.member_slots import count_member_slots
 from coterie.features.exec.initial_state import seed_named_state, warn_about_discarded_state, warn_about_private_seed
 from coterie.features.exec.invocation import (
     REQUIREMENTS_FILE,
@@ -20,12 +21,14 @@ from coterie.features.exec.item_selection import select_items, warn_about_missin
 from coterie.features.exec.lists.chunks import Chunks
 from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.exec.machines import (
+    can_dispatch,
     count_slots,
     explain_batches,
     name_outdated,
     resolve_labels,
     select_machines,
     select_machines_with_git,
+    warn_about_outdated,
 )
 from coterie.features.exec.missing_files import warn_about_missing_files
 from coterie.features.exec.older_releases import check_release, list_queue_options
@@ -81,6 +84,12 @@ class Submission:
         self._slots = count_slots(machines, labels)
         self._machine_count = len(machines)
         self._batch_reason = explain_batches(members, machines)
+        self._may_dispatch_anywhere = not can_dispatch(machines)
+        if options.has_items and not self._batch_reason:
+            if not can_dispatch(members):
+                hint = "give a machine that stays a slot: coterie config set slots 1"
+                raise UserError("only temporary machines run jobs, and they cannot keep the results of a list", hint)
+            warn_about_outdated([member for member in members if count_member_slots(member, labels)])
         for option in list_queue_options(options, self._files):
             self.require_queue(option)
         if self._aliases:
@@ -194,7 +203,11 @@ class Submission:
         options = self._options
         plan = self._plan_whole_list() if self._unfinished is None else self._unfinished.plan
         text = build_workflow(
-            self._builder, plan, self._fleet, is_crawl=options.can_add and bool(options.crawl_options)
+            self._builder,
+            plan,
+            self._fleet,
+            is_crawl=options.can_add and bool(options.crawl_options),
+            may_dispatch_anywhere=self._may_dispatch_anywhere,
         )
         packer = self._create_packer()
         in_tree = self._pack_source()

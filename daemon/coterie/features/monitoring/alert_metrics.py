@@ -84,7 +84,8 @@ class AlertMetrics(Collector):
             "jobs_queued", "Number of jobs that are ready to start; the same on every machine", len(ready_times)
         )
         yield _build_gauge("jobs_queued_oldest_seconds", "Time that the oldest queued job has been waiting", oldest_s)
-        missing = sum(members.get_status(peer).is_missing for peer in members if peer != self._replica.me)
+        others = (peer for peer in members if peer != self._replica.me and not members.is_temporary(peer))
+        missing = sum(members.get_status(peer).is_missing for peer in others)
         yield _build_gauge("members_missing", "Number of machines that went offline without announcing it", missing)
 
     def _iter_ready_times(self, run: Run) -> Iterable[int]:

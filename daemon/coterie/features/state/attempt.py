@@ -1,6 +1,7 @@
 """Finds the save from which an attempt starts, and gives each of its own saves to a second machine."""
 
 from collections.abc import Callable, Mapping
+from itertools import filterfalse
 from typing import Final, NamedTuple
 
 import trio
@@ -126,7 +127,8 @@ class AttemptKeeper:
         previous = self._list_earlier_claims()[-1:]
         if any((offer.save.claim, offer.holder) in previous for offer in offers):
             return []
-        workers = self._node.members.find_with_role("work", "admin")
+        members = self._node.members
+        workers = set(filterfalse(members.has_vanished, members.find_with_role("work", "admin")))
         silent = [member for member in self._client.list_members() if member in workers and member not in answers]
         may_have_only_copy = not offers and self.has_saved()
         return silent if len(silent) > 1 or may_have_only_copy else []

@@ -125,7 +125,10 @@ class StateUpkeep:
         for start in range(0, len(needed), SLOTS_MAX):
             batch = needed[start : start + SLOTS_MAX]
             answers = await self._client.survey([save.slot for save in batch], since)
-            staying = {member: answer for member, answer in answers.items() if not answer.is_leaving}
+            is_temporary = self._node.members.is_temporary
+            staying = {
+                member: answer for member, answer in answers.items() if not (answer.is_leaving or is_temporary(member))
+            }
             for save in batch:
                 if not await self._compare(save, staying):
                     single[save] = [member for member, answer in staying.items() if answer.get(save.slot)]

@@ -83,7 +83,7 @@ def build_copier(
 
     def list_workers() -> list[PeerId]:
         members, peers = replica.members, connected()
-        workers = [peer for peer in members.find_with_role("work") if peer in peers and members.is_online(peer)]
+        workers = [peer for peer in members.find_permanent_workers() if peer in peers and members.is_online(peer)]
         workers = list(filter(replica.capacity.fitness.is_fit, workers))
         return list(filter(replica.capacity.get_slots, workers)) or workers
 

@@ -13,6 +13,7 @@ from coterie_protocols.replica.finality.promises import Promises
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.stimuli import Instant, VotersChosen
+from coterie_protocols.sync.messages import TEMPORARY_VERSION
 
 DEFAULT_VOTERS_MAX: Final = 5
 AUTOMATIC_SERVERS_MIN: Final = 3
@@ -48,7 +49,10 @@ class VoterSelection:
         return tuple(filter(self._is_eligible, named)) or tuple(islice(by_seniority, DEFAULT_VOTERS_MAX))
 
     def _is_eligible(self, peer: PeerId) -> bool:
-        return self.scheduler.state.authority.has_role(peer, "work") and not self.versions.is_outdated(peer)
+        authority = self.scheduler.state.authority
+        return authority.has_role(peer, "work") and not (
+            authority.is_temporary(peer) or self.versions.is_outdated(peer)
+        )
 
     def list_servers(self) -> tuple[PeerId, ...]:
         """Return the servers that should vote if the servers do. Named voters keep their order."""
@@ -79,6 +83,9 @@ class VoterSelection:
             wanted = self.list_servers()
         elif requested and requested.named and not state.sequence.list_choices(state.authority)[0].forced_position:
             wanted = requested.voters
+        elif not named and state.authority.temporary and self.versions.find_outdated(TEMPORARY_VERSION):
+            # An older member has joined since, and its default voters would include the temporary members.
+            return [SetVoters(voters, True)] if (voters := self.select()) else []
         else:
             return []
         return [] if wanted == named else [SetVoters(wanted or named, bool(wanted), is_automatic=True)]
@@ -135,6 +142,8 @@ class VoterSelection:
             name = self.scheduler.get_name(peer)
             if not authority.has_role(peer, "work"):
                 raise UserError(f"{name} cannot vote because it does not have the work role", "see: coterie peer list")
+            if authority.is_temporary(peer):
+                raise UserError(f"{name} cannot vote because it is temporary", "name machines that stay")
             if self.versions.is_outdated(peer):
                 raise UserError(f"{name} cannot vote because it runs an older release", f"upgrade Coterie on {name}")
 

@@ -206,7 +206,7 @@ class Pruner:
             return None
         if self._history_age.forked_authors:
             return PruningBlocker("fork", min(self._history_age.forked_authors))
-        for member in sorted(self.state.members.keys() - {self.me}):
+        for member in sorted(self.state.members.keys() - {self.me} - self.state.authority.temporary):
             announcement = self.presence.get_status(member).announcement
             if announcement is not None and announcement.version < self._required_version:
                 return PruningBlocker("release", member)

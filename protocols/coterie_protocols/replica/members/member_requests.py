@@ -123,6 +123,11 @@ class MemberRequests:
     def build_role_op(self, member: PeerId, roles: frozenset[Role]) -> SetRoles:
         """Return the op that sets a member's roles. `server` alone is added to its current roles."""
         current = self.state.members[member].roles
+        if self.state.authority.is_temporary(member) and not roles <= {"work", "observe"}:
+            raise UserError(
+                f"{self.get_name(member)} is temporary, so it can only have the role work",
+                "remove it, and add it again without --temporary",
+            )
         if "server" in roles:
             roles |= SERVER_ROLES | (current if roles == {"server"} else frozenset())
         if member == self.me:

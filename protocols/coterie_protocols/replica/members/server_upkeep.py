@@ -1,5 +1,6 @@
 """Acts for an admin without being asked: completes invitations of servers, and names the servers as the voters."""
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
@@ -25,18 +26,20 @@ class ServerUpkeep:
     requests: MemberRequests
     selection: VoterSelection
     recovery: StartupRecovery
+    request_events: Callable[[Reaction], bool]
     deadline: float = field(default=inf, init=False)
     _since: float = field(default=inf, init=False)
+    _has_requested_events: bool = field(default=False, init=False)
     _idle_for: object = field(default=None, init=False)
 
     def write_when_due(self, reaction: Reaction) -> None:
         now, state, event_log = reaction.now.monotonic, self.requests.state, self.requests.event_log
-        if not (self._may_act() and self._has_work()):
+        if not (self.is_acting_admin() and self._has_work() and self._has_current_view(reaction)):
             self._since = self.deadline = inf
             return
         self._since = min(self._since, now)
         resumed_at = self.selection.scheduler.confirmations.get_resume_time(now)
-        self.deadline = max(self._since + SETTLE_S, resumed_at + CONFIRMATION_WAIT_S) + TAKEOVER_S * self._get_rank()
+        self.deadline = max(self._since + SETTLE_S, resumed_at + CONFIRMATION_WAIT_S) + TAKEOVER_S * self.get_rank()
         if now < self.deadline:
             return
         self._since = self.deadline = inf
@@ -45,17 +48,24 @@ class ServerUpkeep:
             event_log.write((op,), reaction, required_parents=() if op.last is None else (op.last,))
         event_log.write(self.selection.build_automatic_choice(), reaction)
 
-    def _may_act(self) -> bool:
+    def is_acting_admin(self) -> bool:
+        """Return whether this peer may write an admin's ops without being asked."""
         requests, authority = self.requests, self.requests.state.authority
         return (
             authority.has_role(requests.me, "admin")
             and self.selection.versions.version >= SERVERS_VERSION
             and authority.rules_from is not None
-            and self.recovery.is_synced
             and requests.clock.partial_snapshot is None
             and not self.selection.scheduler.candidates.has_duplicate
-            and requests.presence.has_connected(authority.members)
         )
+
+    def _has_current_view(self, reaction: Reaction) -> bool:
+        """A founder that was the only member at its start would otherwise first synchronize in the periodic round."""
+        if not self.requests.presence.has_connected(self.requests.state.members):
+            return False
+        if not self.recovery.is_synced and not self._has_requested_events:
+            self._has_requested_events = self.request_events(reaction)
+        return self.recovery.is_synced
 
     def _has_work(self) -> bool:
         state = self.requests.state
@@ -67,7 +77,8 @@ class ServerUpkeep:
         self._idle_for = epochs
         return False
 
-    def _get_rank(self) -> int:
+    def get_rank(self) -> int:
+        """Count the online admins that act before this one."""
         authority, versions = self.requests.state.authority, self.selection.versions
         return sum(
             authority.has_role(peer, "admin")

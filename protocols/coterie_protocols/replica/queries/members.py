@@ -89,6 +89,17 @@ class MemberQueries(Mapping[PeerId, Member]):
         """Return whether a peer may act in a role."""
         return self._state.authority.has_role(peer, role)
 
+    def is_temporary(self, peer: PeerId) -> bool:
+        return self._state.authority.is_temporary(peer)
+
+    def has_vanished(self, peer: PeerId) -> bool:
+        """Return whether a peer is a temporary member that is offline, which is no reason to wait or to warn."""
+        return self._versions.has_vanished(peer)
+
+    def find_permanent_workers(self) -> list[PeerId]:
+        """Return the members with the role `work` whose copies of files count."""
+        return [peer for peer in self.find_with_role("work") if not self.is_temporary(peer)]
+
     def may_write_state(self, peer: PeerId, topic: str) -> bool:
         return may_write_state(peer, topic, self._state.authority)
 

@@ -6,7 +6,14 @@ from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import COMMAND_LABELS, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, IMPLICIT_LABELS, STATE_LABEL
+from coterie_protocols.names import (
+    COMMAND_LABELS,
+    DISPATCHER_LABEL,
+    EXPANSION_LABEL,
+    IMAGE_PLANNING_LABEL,
+    IMPLICIT_LABELS,
+    STATE_LABEL,
+)
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.resources import (
@@ -311,6 +318,8 @@ class Candidates:
         Its peer id counts as a label, so that a job can target one machine. It also has the resource labels that its
         capacity covers.
         """
+        if DISPATCHER_LABEL in labels and self.state.authority.is_temporary(peer):
+            return False
         if not IMPLICIT_LABELS.isdisjoint(labels) and peer != self.me:
             announcement = self.presence.get_status(peer).announcement
             version_min = PACKED_TREES_VERSION if EXPANSION_LABEL in labels else FINALITY_VERSION
@@ -394,5 +403,7 @@ class Candidates:
         return self.is_unanswered or not self.presence.has_connected(self.state.members)
 
     def requires_connectivity(self, careful: bool) -> bool:
-        """Return whether a task must stop while no other member is connected. Never true with a single member."""
-        return (self.settings.when_isolated == "stop" or careful) and len(self.state.members) > 1
+        """Return whether a task must stop while no other member is connected. Never true for the only permanent one."""
+        if self.settings.when_isolated != "stop" and not careful:
+            return False
+        return bool(self.state.members.keys() - self.state.authority.temporary - {self.me})

@@ -73,12 +73,14 @@ def upload_list(
         uploads.add_artifact(name_list(STEP), path)
 
 
-def build_workflow(builder: WorkflowBuilder, plan: Plan, fleet: Fleet, *, is_crawl: bool) -> str:
+def build_workflow(
+    builder: WorkflowBuilder, plan: Plan, fleet: Fleet, *, is_crawl: bool, may_dispatch_anywhere: bool = False
+) -> str:
     """A broken machine fails only its own pilot.
 
     Any list of lines may grow, but one gets more set-ups than it has items only if its options show that it `is_crawl`.
     """
-    dispatcher = builder.build_job([DISPATCHER_STEP])
+    dispatcher = (replace(builder, labels=()) if may_dispatch_anywhere else builder).build_job([DISPATCHER_STEP])
     dispatcher["runs-on"] = [label for label in dispatcher["runs-on"] if not parse_resource_label(label)]
     dispatcher["runs-on"].append(DISPATCHER_LABEL)
     step = builder.build_command("executor")

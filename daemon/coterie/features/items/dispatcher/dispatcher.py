@@ -348,7 +348,11 @@ class Dispatcher:
             if added:
                 self.ledger.extend(added)
                 self._assign()
-            if self._committer.has_lacked_copy and len(self._node.members.online) > 1:
+            if (
+                self._committer.has_lacked_copy
+                and len(self._node.members.find_permanent_workers()) > 1
+                and len(self._node.members.online) > 1
+            ):
                 self._add_notice(_SINGLE_COPY.format(self._node.members.get_name(self._node.me)))
             for session, serial in reported:
                 session.outbox.put(Committed(serial))

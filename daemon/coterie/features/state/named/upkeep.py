@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 from functools import partial
+from itertools import filterfalse
 from typing import Final
 
 import structlog
@@ -111,6 +112,7 @@ class NamedUpkeep:
         """Return the versions that this machine has, and no other one that stays."""
         me = self._node.me
         staying = {member for member, answer in survey.answers.items() if member != me and not answer.is_leaving}
+        staying = set(filterfalse(self._node.members.is_temporary, staying))
         own = (version for version in survey.base.record.versions if me in survey.list_holders(version))
         return [version for version in own if staying.isdisjoint(survey.list_holders(version))]
 
