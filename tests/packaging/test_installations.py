@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -98,6 +99,24 @@ def test_quick_start_with_python_from_conda_forge(tmp_path: Path) -> None:
     run("make", "install", cwd=tmp_path / "coterie", env=env)
     assert (tmp_path / "coterie/.venv/bin/python").resolve().is_relative_to(tmp_path / "conda")
     assert_quick_start_succeeded(run("bash", "-c", read_quick_start(), cwd=tmp_path / "coterie", env=env), tmp_path)
+
+
+def test_the_overrides_for_uv_are_those_of_the_lock_files() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    lines = (ROOT / "config/uv-overrides.txt").read_text().splitlines()
+    assert lines[1:] == project["tool"]["uv"]["override-dependencies"]
+
+
+@pytest.mark.nightly
+def test_the_readme_installs_with_uv_and_no_compiler(tmp_path: Path) -> None:
+    [line] = re.findall(r"^uv tool install [^#\n]*", (ROOT / "README.md").read_text(), re.MULTILINE)
+    run(sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path / "uv", "uv")
+    copy_checkout(tmp_path / "coterie")
+    env = {**make_isolated_env(tmp_path), "CC": "false", "UV_PYTHON": sys.executable}
+    run("sh", "-c", f"{tmp_path}/uv/bin/{line}", cwd=tmp_path / "coterie", env=env)
+    shutil.rmtree(tmp_path / "coterie")
+    [python] = tmp_path.glob("**/uv/tools/coterie/bin/python")
+    run(python, "-Ic", "import coterie.app.app, coterie.features.fleet.payload as payload; payload.build_payload()")
 
 
 @pytest.fixture

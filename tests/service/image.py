@@ -17,7 +17,7 @@ PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "dbus-user-session", "libpam-systemd", "sudo", "procps", "iproute2"),
     *("git", "pipx", "python3-venv", "libgmp10", "ca-certificates"),
     *("podman", "uidmap", "crun", "slirp4netns", "nftables", "fuse-overlayfs", "netavark", "aardvark-dns"),
-    *("iptables", "catatonit"),
+    *("iptables", "catatonit", "openssh-server", "openssh-client", "polkitd"),
 )
 USER_SETUP = """
 useradd --create-home --shell /bin/bash --groups sudo alice
@@ -88,5 +88,7 @@ def _build_wheels(folder: Path, python: str) -> None:
     names.write_text("\n".join(requirements), encoding="utf-8")
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel", "--quiet"]
     subprocess.run([*pip, "--no-deps", "--ignore-requires-python", "-w", folder, "-r", names], check=True)
+    download = [*pip[:-2], "download", "--quiet", "--no-deps", "--ignore-requires-python", "-d", folder, "-r", names]
+    subprocess.run(download, check=True)  # the hashes of a package without a wheel are those of its source
     subprocess.run([*pip, "--no-deps", "-w", folder, "pip", "setuptools", "wheel"], check=True)  # pipx upgrades these
     subprocess.run([*pip, "--no-deps", "-w", folder, *UNLOCKED_DEPENDENCIES], check=True)

@@ -130,6 +130,16 @@ jobs:
     runs-on: gpu
     steps: [{run: 'test "$CUDA_VISIBLE_DEVICES" = GPU-a && cat /dev/nvidiactl /dev/nvidia0 && test ! -e /dev/nvidia1'}]
 """
+SSH_SETUP = """\
+set -e
+ssh-keygen -qt ed25519 -N '' -f ~/.ssh/id_ed25519
+cp ~/.ssh/id_ed25519.pub ~/.ssh/authorized_keys
+printf 'HostName 127.0.0.1\\nStrictHostKeyChecking no\\nLogLevel ERROR\\n' >~/.ssh/config
+sudo install -d -o bob /home/bob/.ssh /home/bob/.config /home/bob/.config/coterie
+sudo install -o bob ~/.ssh/authorized_keys /home/bob/.ssh/
+printf 'listen: [/ip4/127.0.0.1/tcp/7511]\\npublic_network: false\\nlocal_discovery: false\\n' |
+    sudo -u bob tee /home/bob/.config/coterie/coterie.yaml
+"""
 LONG_JOB = """\
 on: push
 jobs:
@@ -286,6 +296,27 @@ def check_images(one: Machine) -> None:
         expect(output, image.removeprefix("sha256:")[:12])
 
 
+def check_peer_add(one: Machine) -> None:
+    """Add bob with a user service and alice with the system service, from a wheel. Both return after a reboot."""
+    unpack(archive_working_tree(), one.root / "home/alice/coterie")
+    one.run(INSTALL)
+    one.run(SSH_SETUP)
+    client = one.run("readlink ~/.local/bin/coterie").strip()
+    expect(output := one.run(f"{client} peer add bob@home"), "founded the coterie as home, and has run a job")
+    expect(output, r"\A(?!(?s:.*)at boot)")
+    client += " --socket ssh://bob@home"
+    expect(one.run(f"{client} peer add --system --server office"), "joined, and has run a job")
+    one.run(f"echo >>{Path(client.split()[0]).parents[1]}/share/coterie/testnet.yaml")
+    expect(one.run(f"{client} peer upgrade bob@home office"), "(?s)upgraded from.*upgraded from")
+    one.stop()
+    one.start()
+    expect(one.run("ssh office coterie status"), "office is up")
+    one.run("until test -S /run/user/$(id -u bob)/coterie/control.sock; do sleep 1; done", "root")  # without a login
+    one.run(f"mkdir empty && cd empty && touch file && {client} exec --on office -- true")
+    one.run("ssh bob@home 'PATH=.local/bin:$PATH; coterie service uninstall --user && coterie up -d'")
+    expect(one.run("ssh bob@home .local/bin/coterie service install --user"), "(?s)stopped the daemon.*started")
+
+
 def upgrade(one: Machine) -> None:
     """Install the old release, upgrade it, and check that it keeps its key and its coterie."""
     released = subprocess.run(["git", "archive", RELEASE], cwd=ROOT, capture_output=True, check=True).stdout
@@ -321,7 +352,12 @@ def hold_exclusive_lock() -> Generator[None]:
 def main() -> None:
     """Run the named scenarios, or all of them, each on a fresh machine."""
     image = ensure_image()
-    scenarios = {"first_day": check_fresh_install, "images": check_images, "upgrade": upgrade}
+    scenarios = {
+        "first_day": check_fresh_install,
+        "images": check_images,
+        "upgrade": upgrade,
+        "peer_add": check_peer_add,
+    }
     failed = 0
     for name in sys.argv[1:] or scenarios:
         print(f"== {name}", flush=True)

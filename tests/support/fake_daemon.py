@@ -263,7 +263,9 @@ class FakeDaemon:
         self.decisions.append((view.run, job, reject, comment))
         return view
 
-    def invite(self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float) -> InviteView:
+    def invite(
+        self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, contact=""
+    ) -> InviteView:
         if not self.admin:
             raise NotAllowed("only an admin can invite", "ask an admin")
         self.invitations.append((roles, labels, uses, valid_s))

@@ -94,6 +94,8 @@ class InviteBody(_Body):
     """Whether the machine becomes a server."""
     temporary: bool = False
     """Whether the machines are expected to vanish. `roles` must then be only `work`."""
+    contact: Annotated[str, Field(max_length=512)] = ""
+    """An address of a member, with its peer ID, that the token must have because the machine can reach it."""
 
 
 class UnregisterBody(_Body):

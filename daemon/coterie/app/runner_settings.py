@@ -26,9 +26,9 @@ from coterie.actions.sandbox.isolation.strict import (
     find_strict_isolation,
 )
 from coterie.actions.sandbox.isolation.supervisors import Supervisors
-from coterie.actions.sandbox.isolation.toolchains import find_toolchains, get_user_homes
+from coterie.actions.sandbox.isolation.toolchains import find_toolchains
 from coterie.actions.sandbox.processes.tracking import make_tracking_prefix
-from coterie.system.locations import get_home_dir
+from coterie.system.locations import get_home_dir, get_user_homes
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:  # local runs import this module, and these are slow to import

@@ -1,5 +1,6 @@
 """Click groups. `LazyGroup` imports a command only when it is used, to keep startup fast."""
 
+import sys
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
@@ -75,7 +76,7 @@ class LazyGroup(click.Group):
         matches = difflib.get_close_matches(name, [name for name, _ in self.list_summaries()], n=1)
         if matches:
             return f"; did you mean {matches[0]!r}?"
-        for group in self.entries:
+        for group in self.entries if sys.platform == "linux" else ():  # elsewhere, some cannot be imported
             subgroup = self.get_command(ctx, group)
             if isinstance(subgroup, click.Group) and name in subgroup.list_commands(ctx):
                 return f"; did you mean '{group} {name}'?"

@@ -12,7 +12,7 @@ import click
 from coterie.cli.render.output import print_error
 from coterie.cli.render.terminal_text import install_encoding_fallback
 from coterie.cli.root_group import RootGroup
-from coterie.system.installation import require_linux
+from coterie.system.installation import require_posix
 from coterie_protocols.errors import UserError
 
 EXIT_INTERRUPTED = 130
@@ -62,7 +62,7 @@ COMMANDS = {
         "invite": ("coterie.cli.cluster.peer:invite", "Print a token that lets another machine join."),
         "peer": (
             "coterie.cli.cluster.peer:peer",
-            "List, drain and remove machines, and change their roles.",
+            "Add, list, drain and remove machines, and change their roles.",
         ),
         "voters": ("coterie.cli.cluster.voters:voters", "Show and choose the machines that make results final."),
         "recovery": (
@@ -135,7 +135,7 @@ Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed,
     "--socket",
     type=click.Path(path_type=Path),
     metavar="PATH",
-    help="Control socket of the daemon  [default: COTERIE_SOCKET, else the user's or the system's daemon]",
+    help="Control socket of the daemon, or ssh://HOST  [default: COTERIE_SOCKET, else the local daemon]",
 )
 def coterie(socket: Path | None) -> None:
     """Run commands and workflows on your own machines, with no server."""
@@ -170,7 +170,7 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
 
 
 def _dispatch(arguments: Sequence[str]) -> object:
-    require_linux()
+    require_posix()
     return coterie.main(list(arguments), "coterie", standalone_mode=False)
 
 

@@ -116,7 +116,7 @@ def json_option(command: Command) -> Command:
 def socket_option(command: Command) -> Command:
     """Add `--socket`."""
     option = click.option(
-        "--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon."
+        "--socket", type=click.Path(path_type=Path), metavar="PATH", help="Control socket of the daemon, or ssh://HOST."
     )
     return option(command)
 
@@ -233,4 +233,16 @@ def parse_repository_option(text: str | None) -> str:
     if not text.strip():  # An unset shell variable must not expose a secret to all repositories.
         raise UserError("--repository is empty", "name a repository, or omit the option to apply to all repositories")
     is_path = text.startswith((".", "~")) or ("/" not in text and Path(text).is_dir())
-    return str(Path(text).expanduser().absolute()) if is_path else text
+    return to_daemon_path(Path(text).expanduser()) if is_path else text
+
+
+def to_daemon_path(path: Path) -> str:
+    """Return a local path for a request. Raise UserError if the daemon is on another machine."""
+    context = click.get_current_context(silent=True)
+    remote = context and get_client(context.params.get("socket")).remote
+    if remote:
+        problem = f"{path} is on this machine, but the daemon is on {remote.destination}"
+        raise UserError(
+            problem, f"give the repository's URL, or run the command there, with `ssh {remote.destination}`"
+        )
+    return str(path.absolute())

@@ -6,11 +6,12 @@ from typing import Any, Final
 import click
 
 from coterie.cli.lazy import LazyGroup
+from coterie.cli.local_commands import check_command
 from coterie_protocols.errors import UserError
 
 FIRST_STEPS: Final = {
     "coterie up -d": "Create a coterie on this machine.",
-    "coterie invite": "Then, on another: coterie join -d TOKEN",
+    "coterie peer add HOST...": "Add other machines, over SSH.",
     "coterie exec --each FILE -- CMD": "Run CMD for each line, on all machines.",
     "coterie run ci.yml": "Run a GitHub Actions workflow here.",
     "coterie repository add": "In a clone: run it on every push.",
@@ -36,6 +37,8 @@ class RootGroup(LazyGroup):
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Resolve a command or an alias. An alias's usage and examples show the name that was typed."""
         if not args or args[0] in self.entries or args[0].startswith("-"):
+            if args and not ctx.resilient_parsing:
+                check_command(ctx, args)
             return super().resolve_command(ctx, args)
         if args in (["help", "--all"], ["help", "-a"]):
             ctx.meta[_LISTS_ALL] = True
@@ -49,6 +52,8 @@ class RootGroup(LazyGroup):
             raise UserError(f"unknown command {alias.typed!r}", alias.advice)
         if not alias.command:
             return super().resolve_command(ctx, args)
+        if not ctx.resilient_parsing:
+            check_command(ctx, [*alias.command, *alias.arguments])
         return alias.typed, self._copy_as_alias(ctx, alias.command, alias.typed), list(alias.arguments)
 
     def _copy_as_alias(self, ctx: click.Context, path: Iterable[str], typed: str) -> click.Command:

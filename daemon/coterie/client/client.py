@@ -34,9 +34,9 @@ TASKS_MAX = 100
 class Client:
     """A client for the local daemon.
 
-    It connects to `socket` if given, otherwise to COTERIE_SOCKET, otherwise to the user or system service. Any method
-    may raise DaemonNotRunning, or another UserError for an invalid request. The client keeps no connection open, so it
-    is thread-safe and does not need to be closed.
+    It connects to `socket` if given, which can be `ssh://HOST`, otherwise to COTERIE_SOCKET, otherwise to the user or
+    system service. Any method may raise DaemonNotRunning, or another UserError for an invalid request. The client is
+    thread-safe, and does not need to be closed.
     """
 
     def __init__(self, socket: str | Path | None = None) -> None:

@@ -20,6 +20,7 @@ from coterie.cluster.members.invitations import (
     InvitationTerms,
     check_temporary_invitation,
     make_invitation,
+    parse_contact,
     select_contacts,
 )
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
@@ -396,7 +397,14 @@ class DaemonService:
         return EnvironmentService(self.values.environments, self._replica)
 
     def invite(
-        self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, invitee: str = ""
+        self,
+        roles: tuple[str, ...],
+        labels: tuple[str, ...],
+        uses: int,
+        valid_s: float,
+        invitee: str = "",
+        *,
+        contact: str = "",
     ) -> InviteView:
         """Create an invitation, optionally for the machine named `invitee`.
 
@@ -429,8 +437,10 @@ class DaemonService:
         contacts, required = select_contacts(
             self.key.peer_id, self.network.addresses(), filter(None, map(self.find_peer, connected_members))
         )
+        if contact:
+            contacts = (parse_contact(self._replica, contact), *contacts)
         terms = InvitationTerms(cast(tuple[Role, ...], roles), labels, uses, unix_ms() + int(valid_s * 1000))
-        return make_invitation(key, self._replica, terms, contacts, invitee, required)
+        return make_invitation(key, self._replica, terms, tuple(dict.fromkeys(contacts)), invitee, required)
 
     async def verify(self) -> VerifyView:
         """Verify every stored event, blob and state, and compare the state digests."""

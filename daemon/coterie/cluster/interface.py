@@ -170,7 +170,9 @@ class Daemon(RunViews, Protocol):
         """Approve or reject the jobs that are waiting for this peer's approval. May raise UserError."""
         ...
 
-    def invite(self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float) -> InviteView:
+    def invite(
+        self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, *, contact: str = ""
+    ) -> InviteView:
         """Create an invitation. Raise NotAllowed if this peer is not an admin."""
         ...
 

@@ -16,6 +16,7 @@ FEATURES: tuple[str, ...] = (
     "coterie.features.maps",
     "coterie.features.items",
     "coterie.features.exec",
+    "coterie.features.fleet",
     "coterie.features.migration",
     "coterie.features.dashboard",
     "coterie.features.people",

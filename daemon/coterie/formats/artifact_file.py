@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from coterie.system.directories import require_distinct_names
 from coterie.system.symlinks import is_inside
 from coterie_protocols.errors import UserError, show_or_measure
 
@@ -110,6 +111,7 @@ def unpack_artifact(archive: Path, directory: Path, follow_links: bool = False) 
         with zipfile.ZipFile(archive) as zip_file:
             files = [entry for entry in zip_file.infolist() if not entry.is_dir()]
             targets = [_resolve_target(entry.filename, directory, follow_links) for entry in files]
+            require_distinct_names(directory, (entry.filename.lstrip("/") for entry in files))
             for entry, target in zip(files, targets, strict=True):
                 _extract_entry(zip_file, entry, target)
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError) as error:

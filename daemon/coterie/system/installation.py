@@ -5,12 +5,19 @@ import sys
 from coterie_protocols.errors import UserError
 
 
-def require_linux() -> None:
+def require_posix() -> None:
+    """Raise UserError on Windows."""
+    if sys.platform in ("win32", "cygwin"):
+        raise UserError("Coterie needs Linux: run it in WSL 2")
+
+
+def require_linux(subject: str) -> None:
     """Raise UserError on other operating systems."""
     platform: str = sys.platform  # the annotation keeps type checkers from assuming their own platform
     if platform != "linux":
-        alternative = "WSL 2" if platform in ("win32", "cygwin") else "a Linux virtual machine, such as Lima or UTM"
-        raise UserError(f"Coterie needs Linux: run it in {alternative}")
+        raise UserError(
+            f"{subject} needs Linux", "run it on a machine of the coterie; to add one: coterie peer add HOST"
+        )
 
 
 def format_install_command(*packages: str) -> str:

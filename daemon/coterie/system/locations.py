@@ -9,6 +9,7 @@ import re
 from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
+from typing import NamedTuple
 
 ENVIRONMENT_PREFIX = "COTERIE_"
 CONFIG_VARIABLE = "COTERIE_CONFIG"
@@ -22,13 +23,30 @@ JOB_SOCKET_VARIABLE = "COTERIE_JOB_SOCKET"
 JOB_TOKEN_VARIABLE = "COTERIE_JOB_TOKEN"
 SOCKET_PATH_BYTES_MAX = 107  # sun_path holds 108 bytes, including the terminating NUL
 NO_HOME = Path("/nonexistent")  # the home of `nobody` in /etc/passwd
-_SOCKET_SETTING = re.compile(
-    r"""^socket[ \t]*:[ \t]*(?P<quote>["']?)(?P<path>[/~][^"'\r\n#]*?)(?P=quote)[ \t]*(?:#.*)?\r?$""", re.MULTILINE
-)
+_PATH_SETTING = r"""[ \t]*:[ \t]*(?P<quote>["']?)(?P<path>[/~][^"'\r\n#]*?)(?P=quote)[ \t]*(?:#.*)?\r?$"""
 SYSTEM_DATA_DIR = Path("/var/lib/coterie")
 SYSTEM_SOCKET = Path("/run/coterie") / SOCKET_NAME
 SYSTEM_UNITS = Path("/etc/systemd/system")
 UNIT_NAME = "coterie.service"
+
+
+class RemoteSocket(NamedTuple):
+    """The control socket of another machine. `destination` is for `ssh`, and an empty `path` means the default."""
+
+    destination: str
+    path: str = ""
+
+    def __str__(self) -> str:
+        return f"ssh://{self.destination.removeprefix('ssh://')}{self.path}"
+
+
+def parse_remote_socket(socket: Path) -> RemoteSocket | None:
+    """Parse `ssh://[USER@]HOST[:PORT][/PATH]`, of whose two slashes a Path keeps only one."""
+    match socket.parts:
+        case ("ssh:", host, *names):
+            return RemoteSocket(f"ssh://{host}" if ":" in host else host, "".join(f"/{name}" for name in names))
+        case _:
+            return None
 
 
 def get_default_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
@@ -51,6 +69,16 @@ def get_home_dir() -> Path:
         return Path.home()
     except RuntimeError:
         return NO_HOME
+
+
+def get_user_homes() -> tuple[str, ...]:
+    """Return the home directories from HOME and from the passwd database, which may lack a container's user."""
+    import pwd  # Windows lacks it, and must get as far as a clear refusal
+
+    try:
+        return tuple(dict.fromkeys((str(get_home_dir()), pwd.getpwuid(os.geteuid()).pw_dir)))
+    except KeyError:
+        return (str(get_home_dir()),)
 
 
 def get_user_data_dir(environ: Mapping[str, str] = os.environ) -> Path:
@@ -77,14 +105,15 @@ def list_client_sockets(explicit: Path | None, environ: Mapping[str, str] = os.e
         return (explicit,)
     if configured := environ.get("COTERIE_SOCKET") or environ.get(JOB_SOCKET_VARIABLE):
         return (Path(configured),)
-    from_settings = _read_socket_setting(environ)
-    return tuple(dict.fromkeys((*from_settings, get_default_socket(environ), get_user_socket(environ), SYSTEM_SOCKET)))
+    detached = get_user_data_dir(environ) / SOCKET_NAME  # it must outlast the runtime directory, which a logout removes
+    defaults = get_default_socket(environ), get_user_socket(environ), *[detached] * may_exist(detached), SYSTEM_SOCKET
+    return tuple(dict.fromkeys((*read_path_setting("socket", environ), *defaults)))
 
 
 @contextmanager
 def shorten_socket_path(path: Path) -> Generator[str]:
     """Yield an address for the Unix socket at `path` that fits the system's length limit."""
-    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX or not hasattr(os, "O_PATH"):
         yield os.fspath(path)
         return
     directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
@@ -94,15 +123,15 @@ def shorten_socket_path(path: Path) -> Generator[str]:
         os.close(directory)
 
 
-def _read_socket_setting(environ: Mapping[str, str]) -> tuple[Path, ...]:
-    """Read the `socket` setting with a regex, because importing a YAML parser takes longer than most commands."""
+def read_path_setting(name: str, environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
+    """Read a setting with a regex, because importing a YAML parser takes longer than most commands."""
     config_path = environ.get(CONFIG_VARIABLE)
     for file in (Path(config_path),) if config_path else list_default_config_files(environ):
         try:
             text = file.read_text(encoding="utf-8", errors="replace")
         except OSError:
             continue
-        match = _SOCKET_SETTING.search(text)
+        match = re.search(f"^{name}{_PATH_SETTING}", text, re.MULTILINE)
         return (Path(match["path"]).expanduser(),) if match else ()
     return ()
 

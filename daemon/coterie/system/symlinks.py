@@ -14,7 +14,6 @@ from typing import Final
 PARTS_MAX: Final = 256
 """The limit on the parts of a path, including those of the links that it passes through."""
 _PATH_MAX: Final = 4096
-_FLAGS: Final = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
 @contextmanager
@@ -34,12 +33,13 @@ def locate(path: Path) -> Generator[tuple[Path | None, int | None]]:
 
 def _walk(path: Path, descriptors: list[int]) -> tuple[Path | None, bool]:
     """Open one part at a time, and leave the last that exists in `descriptors`."""
+    flags = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
     pending = [*reversed(path.absolute().parts)]
     resolved, count = "/", len(pending)
-    descriptors.append(os.open("/", _FLAGS))
+    descriptors.append(os.open("/", flags))
     while pending and count <= PARTS_MAX:
         try:
-            descriptors.append(os.open(pending[-1], _FLAGS, dir_fd=descriptors[0]))
+            descriptors.append(os.open(pending[-1], flags, dir_fd=descriptors[0]))
         except (FileNotFoundError, NotADirectoryError):
             break
         name = pending.pop()
@@ -59,6 +59,8 @@ def _walk(path: Path, descriptors: list[int]) -> tuple[Path | None, bool]:
 
 def resolve_links(path: Path) -> Path | None:
     """Return where a path leads, or None if it cannot be followed. Its last parts need not exist."""
+    if not hasattr(os, "O_PATH"):  # a client on macOS, where no job runs
+        return None if "\0" in str(path) else Path(os.path.realpath(path))
     with locate(path) as (resolved, _):
         return resolved
 

@@ -103,6 +103,17 @@ def test_reports_a_manually_started_daemon(paths: ServicePaths, calls: list[str]
     assert not paths.unit.exists()
 
 
+def test_the_service_replaces_a_daemon_that_was_started_by_hand(paths: ServicePaths, calls: list[str]) -> None:
+    def stop_daemon() -> str:
+        calls.append("stop the daemon")
+        return "stopped"
+
+    init_coterie(paths.data_dir, "home")
+    with instance_lock(paths.data_dir):
+        install.install(paths, InstallOptions(stop_daemon=stop_daemon), lambda _: None)
+    assert calls[-3:] == ["enable --quiet coterie.service", "stop the daemon", "start"]
+
+
 def test_package_install_does_not_create_a_coterie(paths: ServicePaths, calls: list[str]) -> None:
     assert not install.install(paths, InstallOptions(later=True), lambda _: None)
     assert "start" not in calls

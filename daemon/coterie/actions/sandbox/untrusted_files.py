@@ -15,6 +15,7 @@ from typing import BinaryIO, Final
 from coterie.actions.sandbox.processes.system_calls import detach_mount
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.system.apparmor import add_launcher
+from coterie.system.directories import open_directory
 from coterie.system.symlinks import locate, resolve_links
 
 SMALL_TREE_ENTRIES: Final = 300
@@ -108,9 +109,6 @@ def _list_submounts(root: Path) -> Iterator[str]:
     )
 
 
-_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-
-
 def move_directory_into(source: Path, top: Path, names: Sequence[str]) -> bool:
     """Move `source` to the path `top`/`names`, creating its parents. Return False if that path already exists.
 
@@ -124,22 +122,6 @@ def move_directory_into(source: Path, top: Path, names: Sequence[str]) -> bool:
             os.stat(names[-1], dir_fd=parent_fd, follow_symlinks=False)
             return False
         return True
-
-
-@contextmanager
-def open_directory(top: Path, names: Sequence[str], *, creates: bool = False) -> Generator[int]:
-    """Yield a descriptor for the directory `top`/`names`. Raise OSError if `top` or one of `names` is a symlink."""
-    descriptor = os.open(top, _DIRECTORY_FLAGS)
-    try:
-        for name in names:
-            if creates:
-                with suppress(FileExistsError):
-                    os.mkdir(name, dir_fd=descriptor)
-            descriptor, parent = os.open(name, _DIRECTORY_FLAGS, dir_fd=descriptor), descriptor
-            os.close(parent)
-        yield descriptor
-    finally:
-        os.close(descriptor)
 
 
 def is_free_of_symlinks(path: Path) -> bool:

@@ -3,8 +3,8 @@
 import os
 from pathlib import Path
 
-from coterie.actions.sandbox.isolation.toolchains import get_user_homes
 from coterie.actions.source.git.git_command import query_git
+from coterie.system.locations import get_user_homes
 
 
 def contains_home(root: Path) -> bool:

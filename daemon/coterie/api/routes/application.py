@@ -250,7 +250,7 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
         """Create an invitation token."""
         labels = (*body.labels, SERVER_LABEL) if body.server else body.labels
         labels = (*labels, TEMPORARY_LABEL) if body.temporary else labels
-        return daemon.invite(body.roles, labels, body.uses, body.valid_s)
+        return daemon.invite(body.roles, labels, body.uses, body.valid_s, contact=body.contact)
 
     @routes.post("/v1/store/verify")
     async def verify() -> views.VerifyView:

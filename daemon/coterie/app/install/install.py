@@ -15,7 +15,7 @@ import psutil
 import coterie
 from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.app.data_directory import instance_lock
-from coterie.app.init_and_join import MEMBERSHIP_FILE, MembershipRecord, read_token
+from coterie.app.init_and_join import MembershipRecord, read_token
 from coterie.app.install import program
 from coterie.app.install.apparmor_profile import PROFILE_FILE, allow_sandbox, deny_sandbox
 from coterie.app.install.membership import (
@@ -73,6 +73,8 @@ class InstallOptions:
     later: bool = False
     containers: bool | None = None
     gpus: bool | None = None
+    stop_daemon: Callable[[], str] | None = None
+    """Stops the daemon that is running, in case it was started by hand, and returns a report."""
 
 
 def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallback) -> MembershipRecord | None:
@@ -90,9 +92,10 @@ def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallba
         )
     os.umask(0o022)
     systemd = Systemd(user=paths.account is None)
-    if (paths.data_dir / MEMBERSHIP_FILE).exists() and not systemd.is_active():
+    may_replace = (paths.data_dir / MEMBERSHIP_FILE).exists() and systemd.is_running() and not systemd.is_active()
+    if may_replace and options.stop_daemon is None:
         with instance_lock(paths.data_dir):
-            pass  # fails if a manually started daemon is running, which must be stopped first
+            pass  # fails if a daemon with an unknown socket is running, which must be stopped first
     command = _install_program(paths, report)
     if paths.account is not None:
         if create_account():
@@ -108,6 +111,10 @@ def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallba
     membership = read_service_membership(paths)
     if membership is None and options.later:
         return None
+    if options.stop_daemon is not None and may_replace:
+        if membership is not None and invitation is not None:
+            is_invitation_used(membership, invitation)  # its refusal must leave the daemon running
+        report(options.stop_daemon())
     if membership is None or (invitation is not None and not is_invitation_used(membership, invitation)):
         if membership is not None and systemd.is_running():
             systemd.call("stop", UNIT_NAME)  # the daemon is still waiting to join with an older invitation

@@ -111,6 +111,8 @@ def describe_service(paths: ServicePaths) -> dict[str, str]:
         "ActiveState", "StatusText", "UnitFileState", "ConditionResult"
     )
     state = properties["ActiveState"] or "unknown"
+    if not _BOOTED.is_dir():
+        start = "coterie up -d"
     return {
         "state": state,
         "start": "" if state == "active" else start,

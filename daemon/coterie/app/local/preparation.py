@@ -31,7 +31,7 @@ from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.planning.calls import CALL, resolve_call
 from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_call_inputs, resolve_inputs, stringify_inputs
 from coterie_protocols.workflow.planning.plan import choose_default_event, plan_jobs, read_workflow
-from coterie_protocols.workflow.planning.run_options import NotInWorkflow, check_matrix, select_jobs
+from coterie_protocols.workflow.planning.run_options import NotTriggered, check_matrix, select_jobs
 from coterie_protocols.workflow.planning.static_contexts import (
     build_static_github_context,
     complete_payload,
@@ -39,12 +39,6 @@ from coterie_protocols.workflow.planning.static_contexts import (
 )
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.syntax.parser import WorkflowFile, parse_workflow_untrusted
-
-
-class NotTriggered(NotInWorkflow):
-    """The event does not trigger the workflow."""
-
-    code = "not-triggered"
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,6 +35,7 @@ def start_in_background(
     announce: Announcer = _announce_start,
 ) -> None:
     """Start the daemon unless it is running. Call `announce` once it is a member."""
+    from coterie.app.install.systemd import Systemd
     from coterie.settings.settings import load_settings
 
     settings = load_settings(config, overrides)
@@ -52,7 +53,8 @@ def start_in_background(
     except UserError:  # it has exited, for example because its invitation was rejected
         raise read_start_failure(log_file, start_offset) from None
     print_message(f"started the daemon as process {pid}; its log is {log_file}")
-    print_message("to stop it: coterie down; to start it at boot: coterie service install --user")
+    at_boot = "; to start it at boot: coterie service install --user" if Systemd(user=True).is_running() else ""
+    print_message(f"to stop it: coterie down{at_boot}")
 
 
 def report_start(client: Client, pid: int, announce: Announcer = lambda _: None) -> None:

@@ -4,6 +4,9 @@ import os
 import shlex
 import sys
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
@@ -16,6 +19,7 @@ from coterie_protocols.errors import NotAllowed, UserError
 
 if TYPE_CHECKING:
     from coterie.app.install.paths import ServicePaths
+    from coterie.client.calls.client import Client
 
 EXIT_NOT_RUNNING = 69
 
@@ -61,8 +65,11 @@ def install(
         token = read_token()
     actions: list[str] = []
     has_settings = paths.settings.exists()
+    running = _find_daemon(paths)
     membership = install_service(
-        paths, InstallOptions(token, name, later, containers, gpus), _make_action_reporter(actions, as_json)
+        paths,
+        InstallOptions(token, name, later, containers, gpus, running and partial(_stop_daemon, running)),
+        _make_action_reporter(actions, as_json),
     )
     steps = list_next_steps(paths, membership)
     if membership is not None:
@@ -140,6 +147,31 @@ def status(context: click.Context, /, as_json: bool, user: bool) -> None:
     context.exit(0 if report["state"] == "active" else EXIT_NOT_RUNNING)
 
 
+def _find_daemon(paths: "ServicePaths") -> "Client | None":
+    """Return the client of a running daemon that has the service's data directory."""
+    from coterie.client.calls.client import Client
+    from coterie.system.locations import list_client_sockets
+
+    for client in map(Client, list_client_sockets(None)):
+        with suppress(UserError):  # nothing listens there, or the daemon cannot say which directory it has
+            if Path(client.status()["data_dir"]).resolve() == paths.data_dir.resolve():
+                return client
+    return None
+
+
+def _stop_daemon(client: "Client") -> str:
+    import psutil
+
+    from coterie.cli.admin.up import wait_for_exit
+
+    pid = client.status()["pid"]
+    options = [word for word in psutil.Process(pid).cmdline() if word.startswith("--") and word != "--log-file"]
+    client.post("/v1/stop")
+    wait_for_exit(pid)
+    dropped = f"; the service lacks its options, so use `coterie config set` for {' '.join(options)}"
+    return "stopped the daemon that was started by hand" + (dropped if options else "")
+
+
 def _report_start(paths: "ServicePaths") -> None:
     from coterie.app.install.systemd import Systemd
     from coterie.cli.admin.detach import report_start
@@ -148,6 +180,8 @@ def _report_start(paths: "ServicePaths") -> None:
 
     systemd = Systemd(user=paths.account is None)
     if not systemd.is_running():
+        print_message("warning: the service was not started, because this machine was not booted with systemd")
+        print_message("hint: to run the daemon without it: coterie up -d")
         return
     client = Client(load_settings(paths.settings).socket)
     try:

@@ -126,14 +126,14 @@ def down(socket: Path | None, as_json: bool) -> None:
     client = get_client(socket)
     client.on_warning = lambda _: None  # changed settings no longer matter
     document: StoppingDocument = client.post("/v1/stop")
-    _wait_for_exit(document["pid"])
+    wait_for_exit(document["pid"])
     if as_json:
         print_json(document)
     else:
         print_success("stopped the daemon")
 
 
-def _wait_for_exit(pid: int) -> None:
+def wait_for_exit(pid: int) -> None:
     try:
         process = open_pidfd(pid)
     except ProcessLookupError:

@@ -158,7 +158,7 @@ def print_recovery_key_advice() -> None:
     print_message("it is shown only once, so store it safely; it is not an invitation (for that: coterie invite)")
 
 
-@click.command("join", epilog="Example:  coterie invite | ssh other-machine coterie join -d -")
+@click.command("join", epilog="Example:  coterie join -d -")
 @json_option
 @click.argument("token", metavar="TOKEN", nargs=-1, required=True)
 @data_dir_option

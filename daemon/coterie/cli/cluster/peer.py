@@ -21,7 +21,7 @@ VALID_S_MAX = 366 * 86_400
 
 @click.group("peer", cls=CommandGroup)
 def peer() -> None:
-    """List, drain and remove machines, and change their roles."""
+    """Add, list, drain and remove machines, and change their roles."""
 
 
 @peer.command("list", epilog="Example:  coterie peer list --json | jq -r '.members[].peer'")

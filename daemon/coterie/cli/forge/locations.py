@@ -7,6 +7,7 @@ from typing import Final
 
 import click
 
+from coterie.cli.options import to_daemon_path
 from coterie_protocols.errors import UserError
 
 TOKEN_CHARS_MAX: Final = 4096
@@ -28,7 +29,7 @@ def resolve_location(location: str | None) -> str:
     location = location.strip()
     path = directory / os.path.expanduser(location)
     is_path = location.startswith(("/", ".", "~")) or (bool(location) and os.path.exists(path))
-    return os.path.abspath(path) if is_path else location
+    return to_daemon_path(Path(os.path.abspath(path))) if is_path else location
 
 
 def read_token() -> str:

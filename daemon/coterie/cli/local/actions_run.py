@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coterie.actions.source.git.git_command import find_source_root
 from coterie.app.local.execute import execute_local_run
-from coterie.app.local.preparation import NotTriggered, PreparedRun, prepare_local_run
+from coterie.app.local.preparation import PreparedRun, prepare_local_run
 from coterie.app.local.recorder import RunReporter
 from coterie.app.local.request import RunRequest
 from coterie.app.local.standalone_settings import load_platform_default
@@ -44,6 +44,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.planning.run_options import NotTriggered
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 EXIT_FAILED = 1

@@ -4,7 +4,6 @@ from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.app.local.preparation import NotTriggered
 from coterie.cli.render.output import print_error, print_message
 from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.secret_options import read_payload
@@ -12,7 +11,7 @@ from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import UserError, suggest_names
 from coterie_protocols.workflow.events.trigger_filters import decide
 from coterie_protocols.workflow.expressions.values import fold_case
-from coterie_protocols.workflow.planning.run_options import NotInWorkflow
+from coterie_protocols.workflow.planning.run_options import NotInWorkflow, NotTriggered
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
 

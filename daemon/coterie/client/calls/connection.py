@@ -5,12 +5,13 @@ import json
 import os
 import socket
 import stat
+import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from struct import pack
 from time import monotonic
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote, unquote, urlencode
 
 from coterie.system.locations import (
@@ -19,9 +20,13 @@ from coterie.system.locations import (
     SYSTEM_SOCKET,
     SYSTEM_UNITS,
     UNIT_NAME,
+    parse_remote_socket,
     shorten_socket_path,
 )
 from coterie_protocols.errors import TryLater, UserError
+
+if TYPE_CHECKING:
+    from coterie.client.calls.tunnel import Tunnel
 
 Document = dict[str, Any]
 """A JSON object of any shape. The responses that clients read have types in the `documents` modules."""
@@ -113,6 +118,7 @@ class Connection:
 
     def __init__(self, path: Path, tried: tuple[Path, ...] = ()) -> None:
         self.path = path
+        self.remote = parse_remote_socket(path)
         self.on_warning: Callable[[str], None] = lambda _: None
         """Called with the warning that the daemon attaches to a response, if any."""
         self._tried = tried or (path,)
@@ -120,6 +126,19 @@ class Connection:
         """Whether this process is a job step, which may only submit worker tasks and read those of its run."""
         token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
         self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
+
+    @property
+    def address(self) -> str:
+        """The value of `--socket` that leads to this daemon."""
+        return str(self.remote or self.path)
+
+    @property
+    def tunnel(self) -> "Tunnel | None":
+        if self.remote is None:
+            return None
+        from coterie.client.calls.tunnel import get_tunnel  # slow to import
+
+        return get_tunnel(self.remote)
 
     def get(self, path: str, /, *, timeout_s: float = REQUEST_TIMEOUT_S, **query: object) -> Any:
         """Return the JSON document of a route. Annotate the result with the document type of the route's view.
@@ -213,11 +232,23 @@ class Connection:
         is_service = SYSTEM_SOCKET in self._tried and (SYSTEM_UNITS / UNIT_NAME).exists()
         start_command = "sudo coterie service install" if is_service else "coterie up -d"
         hint = f"start it with `{start_command}`, or specify its socket with --socket PATH"
+        if sys.platform != "linux":
+            hint = "set COTERIE_SOCKET=ssh://HOST, or set up a machine with `coterie peer add HOST`"
         return DaemonNotRunning(f"no daemon is listening on {paths}", hint)
 
     def _build_stopped_error(self) -> StreamEnded:
-        hint = f"check whether it is running: coterie --socket {self.path} status"
-        return StreamEnded("the daemon has stopped", hint)
+        hint = f"check whether it is running: coterie --socket {self.address} status"
+        return self._explain_by_ssh() or StreamEnded("the daemon has stopped", hint)
+
+    def _explain_by_ssh(self) -> StreamEnded | None:
+        error = self.tunnel.explain_failure() if self.tunnel is not None else None
+        return None if error is None else StreamEnded(error.message, error.hint)
+
+    def _locate_socket(self) -> Path:
+        try:
+            return self.path if self.tunnel is None else self.tunnel.open()
+        except UserError as error:
+            raise DaemonNotRunning(error.message, error.hint) from None
 
     def _call(
         self,
@@ -243,8 +274,8 @@ class Connection:
             with self._open(method, target, body, headers, timeout_s) as response:
                 yield response
         except TimeoutError:
-            raise TryLater(
-                f"the daemon on {self.path} did not respond within {timeout_s:g} s", "check its log, or try again"
+            raise self._explain_by_ssh() or TryLater(
+                f"the daemon on {self.address} did not respond within {timeout_s:g} s", "check its log, or try again"
             ) from None
 
     @contextmanager
@@ -262,11 +293,11 @@ class Connection:
                 "job steps may only submit worker tasks and read the tasks of their own run",
                 "run the command outside a job",
             )
-        with closing(_UnixConnection(self.path, timeout_s)) as connection:
+        with closing(_UnixConnection(self._locate_socket(), timeout_s)) as connection:
             try:
                 connection.connect()
             except OSError as error:
-                raise self._build_unreachable_error(error) from None
+                raise self._explain_by_ssh() or self._build_unreachable_error(error) from None
             try:
                 response = _exchange(connection, method, target, body, {**self._credentials, **(headers or {})})
                 if warning := response.headers.get("Coterie-Warning"):
@@ -278,8 +309,8 @@ class Connection:
                 raise
             except (http.client.HTTPException, ConnectionError) as error:
                 error_name = type(error).__name__
-                raise StreamEnded(
-                    f"the daemon on {self.path} closed the connection ({error_name})", "check its log"
+                raise self._explain_by_ssh() or StreamEnded(
+                    f"the daemon on {self.address} closed the connection ({error_name})", "check its log"
                 ) from None
 
 

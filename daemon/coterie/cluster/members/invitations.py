@@ -99,6 +99,14 @@ def check_temporary_invitation(replica: ReplicaQueries, roles: Iterable[str]) ->
         )
 
 
+def parse_contact(replica: ReplicaQueries, text: str) -> MemberContact:
+    """Raise UserError unless `text` is an address that a member has announced, followed by its peer ID."""
+    address, _, peer = text.rpartition("/p2p/")
+    if peer not in replica.members or address not in replica.members.get_status(PeerId(peer)).addresses:
+        raise UserError(f"no machine has the address {text}", "see: coterie peer list --json")
+    return MemberContact(PeerId(peer), address)
+
+
 def select_contacts(
     local_peer: PeerId, addresses: Sequence[str], others: Iterable[KnownPeer]
 ) -> tuple[tuple[MemberContact, ...], int]:

@@ -15,6 +15,7 @@ from typing import IO, Final
 from coterie.formats.file_archive import FileEntry, iter_entries
 from coterie.formats.lists.reading import Cursor, ListSource, OutputReader, read_page
 from coterie.formats.lists.records import Part, Record
+from coterie.system.directories import fold_name, require_distinct_names
 
 _ARTIFACT: Final = re.compile(r"(?P<job>.+)\.item-(?P<position>[0-9]{1,8})")
 
@@ -31,6 +32,8 @@ class ItemFiles:
     def __init__(self, source: ListSource, directory: Path) -> None:
         self._source = source
         self._directory = directory
+        self._names: dict[str, str] = {}
+        """The first spelling of each name that has been written."""
         self._added: set[int] = set()
         self._archives: dict[int, tuple[Part, ...]] = {}
         """Of the added items whose files have not been fetched yet."""
@@ -79,6 +82,9 @@ class ItemFiles:
         path = self._directory / entry.name
         (path if entry.is_directory else path.parent).mkdir(parents=True, exist_ok=True)
         if not entry.is_directory:
+            require_distinct_names(
+                self._directory, (entry.name, self._names.setdefault(fold_name(entry.name), entry.name))
+            )
             with path.open("wb") as file:
                 shutil.copyfileobj(content, file)
             if entry.mode & stat.S_IXUSR:

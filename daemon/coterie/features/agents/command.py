@@ -10,8 +10,8 @@ import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.render.output import print_message
-from coterie.p2p.commands import resolve_socket
 from coterie.system.installation import format_install_command
+from coterie.system.locations import parse_remote_socket
 from coterie_protocols.errors import UserError
 
 MCP_MODULES: Final = ("mcp", "mcp_types")
@@ -87,8 +87,9 @@ def _serve(socket: Path | None, read_only: bool, with_p2p: bool, port: int | Non
             f"install it: {format_install_command('mcp')}",
         ) from None
 
-    if socket_path := resolve_socket(socket):
-        os.environ["COTERIE_SOCKET"] = str(socket_path.absolute())  # also used by the `coterie.p2p` tools
+    if socket_path := socket or click.get_current_context().find_root().params.get("socket"):
+        # The `coterie.p2p` tools also use the variable.
+        os.environ["COTERIE_SOCKET"] = str(parse_remote_socket(socket_path) or socket_path.absolute())
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # no state to save, and the stdin thread cannot be interrupted
     server = build_server(read_only=read_only, with_p2p=with_p2p)
     if port is not None:

@@ -28,7 +28,7 @@ OUTPUT_BYTES_MAX: Final = 4 * QUOTE_CHARS_MAX
 
 def _run_cli(client: Client, arguments: Sequence[str], stdout: IO[bytes] | int, stdin: bytes = b"") -> tuple[int, str]:
     """Return the exit code and the messages."""
-    command = [sys.executable, "-P", "-m", "coterie.cli", "--socket", str(client.path), *arguments]
+    command = [sys.executable, "-P", "-m", "coterie.cli", "--socket", client.address, *arguments]
     try:
         ended = subprocess.run(
             command, input=stdin, stdout=stdout, stderr=subprocess.PIPE, timeout=COMMAND_S_MAX, check=False

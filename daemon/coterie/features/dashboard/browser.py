@@ -23,10 +23,20 @@ def open_page(client: "Client", path: str, as_json: bool, no_browser: bool = Fal
     """Print a URL that signs in and shows the page at `path`, and open it if there is a display."""
     sign_in = request_sign_in_url(client)
     url = sign_in["url"].replace("/#", f"{path}#", 1)
+    if client.tunnel is not None:
+        client.tunnel.forward_port(urlsplit(url).port or 0)
     if as_json:
         print_json({**sign_in, "url": url})
-        return
-    print_text(url)
+    else:
+        print_text(url)
+        _open_in_browser(client, sign_in, url, no_browser)
+    if client.tunnel is not None:
+        sys.stdout.flush()
+        print_message("forwarding the dashboard's port; press Ctrl-C to stop")
+        raise client.tunnel.wait()
+
+
+def _open_in_browser(client: "Client", sign_in: "DashboardDocument", url: str, no_browser: bool) -> None:
     if tunnel := format_ssh_tunnel(sign_in["address"]):
         print_message(f"run this on your local machine first:  {tunnel}")
     elif not no_browser and has_display():

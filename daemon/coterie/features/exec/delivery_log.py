@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from coterie.features.exec.records import locate_record, read_record
 from coterie.formats.file_archive import FileEntry
+from coterie.system.directories import fold_name
 from coterie.system.disk import make_private_dir, translate_disk_errors
 
 LOCK_WAIT_S_MAX: Final = 60.0
@@ -76,6 +77,8 @@ class DeliveryLog:
             path.unlink()  # the user then needs --force, as for any file of unknown origin
             self._database = _connect(str(path), _SCHEMA)
         self._current = _connect("", _CURRENT_SCHEMA)  # a temporary file
+        self.ignores_case = False
+        """Whether names that differ only in case have one claim."""
         if record.exists():  # of release 0.6.0
             self._import_digests(dict(read_record(_name_record(top)) or {}))
             record.unlink(missing_ok=True)
@@ -109,11 +112,14 @@ class DeliveryLog:
             yield os.fsdecode(name)
 
     def find_claim(self, name: str) -> Claim | None:
-        row = self._current.execute("SELECT digest, owner FROM claims WHERE name = ?", (os.fsencode(name),)).fetchone()
+        row = self._current.execute("SELECT digest, owner FROM claims WHERE name = ?", (self._to_key(name),)).fetchone()
         return Claim(*row) if row else None
 
     def add_claim(self, name: str, claim: Claim) -> None:
-        self._current.execute("INSERT INTO claims VALUES (?, ?, ?)", (os.fsencode(name), *claim))
+        self._current.execute("INSERT INTO claims VALUES (?, ?, ?)", (self._to_key(name), *claim))
+
+    def _to_key(self, name: str) -> bytes:
+        return os.fsencode(fold_name(name) if self.ignores_case else name)
 
     def add_directory(self, entry: FileEntry) -> None:
         """Of the owners that share a directory, the one that changed it last determines its time and mode."""
@@ -134,9 +140,17 @@ class DeliveryLog:
 
     def take_abandoned_drafts(self) -> Iterator[str]:
         for pid, name in self._database.execute("SELECT pid, name FROM drafts").fetchall():
-            if pid == os.getpid() or not os.path.exists(f"/proc/{pid}"):
+            if pid == os.getpid() or not _is_running(pid):
                 yield os.fsdecode(name)
                 self._database.execute("DELETE FROM drafts WHERE pid = ?", (pid,))
+
+
+def _is_running(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+    except OSError as error:
+        return not isinstance(error, ProcessLookupError)
+    return True
 
 
 def _connect(path: str, schema: str) -> sqlite3.Connection:

@@ -11,7 +11,6 @@ from pathlib import Path, PurePosixPath
 from typing import IO, Final
 from zipfile import ZipFile
 
-from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.features.exec.changes.received import ReceivedChanges
 from coterie.features.exec.delivery_log import Claim, Delivered, DeliveryLog, list_delivered
@@ -20,6 +19,7 @@ from coterie.features.exec.options import is_in_git, is_within
 from coterie.features.exec.output_paths import name_output
 from coterie.features.exec.records import Destination
 from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
+from coterie.system.directories import ignores_case, open_directory
 from coterie_protocols.errors import UserError
 
 WRITE_AHEAD_SUFFIXES: Final = ("-wal", ".wal")
@@ -199,7 +199,8 @@ class LocalFiles:
             renamed = path.with_name(f"{path.name}.batch-{own.owner:03}")
             if self._log.find_claim(str(renamed)) != own:  # a directory is claimed again for each of its files
                 both = f"items or batches {other.owner} and {own.owner}"
-                self.notes.problems.add(f"{both} both wrote {path}; the second is {renamed}")
+                spelling = ", perhaps in another case" if self._log.ignores_case else ""
+                self.notes.problems.add(f"{both} both wrote {path}{spelling}; the second is {renamed}")
             path = renamed
         self._log.add_claim(str(path), own)
         return path, True
@@ -226,6 +227,7 @@ class LocalFiles:
         with open_directory(self._top, path.parts[:-1], creates=True) as parent:
             try:
                 digest = self._write_draft(entry, content, parent)
+                self._log.ignores_case |= ignores_case(self._draft, parent)
                 path, is_new = self._claim(path, Claim(digest, owner))
                 if is_new:
                     self._place_draft(entry, digest, parent, path)

@@ -7,13 +7,13 @@ from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from typing import Final
 
-from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.features.state.blocks import Block
 from coterie.features.state.contents import IsMapped
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.snapshots import ENTRIES_MAX, STATE_BYTES_MAX, Snapshot, StateDirectory
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.saved_output import PIPE, UNREAD, Marker, name_next_segment
+from coterie.system.directories import open_directory
 from coterie.system.pipes import peek
 from coterie_protocols.errors import BadMessage, UserError
 

@@ -6,19 +6,21 @@ The daemon can reach more than the job, so it opens each name relative to its pa
 import os
 import stat
 import struct
+import tempfile
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree, open_directory
+from coterie.actions.sandbox.removal import remove_path
 from coterie.features.state.blocks import DATA_BYTES_MAX, Block, TreeBuilder, compute_digest, iter_items_untrusted
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.holes import HOLE_SIZES, iter_extents, may_have_holes, store_hole
 from coterie.features.state.stamps import compute_stamp, stamps_mapped_writes
 from coterie.formats.humanize import format_binary_size, format_count
+from coterie.system.directories import open_directory
 from coterie.system.disk import write_with_reserve
 from coterie_protocols.errors import BadMessage, UserError
 
@@ -174,7 +176,9 @@ class StateDirectory:
 
     def restore(self, snapshot: Snapshot, database: StateDatabase) -> None:
         """Replace the directory, which must exist. On UserError, BadMessage or OSError, it stays as it was."""
-        with create_temporary_tree(self.top.parent, "state-") as scratch:
+        with ExitStack() as cleanup:
+            scratch = Path(tempfile.mkdtemp(prefix="state-", dir=self.top.parent))
+            cleanup.callback(remove_path, scratch)
             restored = scratch / "new"
             restored.mkdir()
             with open_directory(self.top, self.names) as previous:

@@ -20,6 +20,12 @@ class NotInWorkflow(UserError):
     """The workflow does not match the user's selection. Another workflow file may still match."""
 
 
+class NotTriggered(NotInWorkflow):
+    """The event does not trigger the workflow."""
+
+    code = "not-triggered"
+
+
 def is_other_platform(label: str) -> bool:
     """Return whether a lowercase label names Windows or macOS."""
     return _OTHER_PLATFORM.search(label) is not None

@@ -66,6 +66,13 @@ def test_unchanged_content_gets_its_new_time_but_a_hard_link_does_not(tmp_path) 
     assert (tmp_path / "backup").stat().st_mtime_ns == TIME_NS
 
 
+def test_names_that_differ_in_case_are_kept_apart_where_they_would_be_one_file(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("coterie.features.exec.local_files.ignores_case", lambda *_: True)
+    files = deliver(tmp_path, [file("out/Caf\xe9", "1")], [file("out/cafe\u0301", "2")])
+    assert len(files.notes.problems) == 1
+    assert read_tree(tmp_path) == {"out/Caf\xe9": "1", "out/cafe\u0301.batch-002": "2"}
+
+
 def test_a_directory_in_conflict_with_a_file_is_kept_whole(tmp_path) -> None:
     second = [directory("out/a"), file("out/a/x", "2"), file("out/a/y", "2")]
     files = deliver(tmp_path, [file("out/a", "1")], second)

@@ -25,10 +25,11 @@ from coterie.actions.sandbox.isolation.isolation import NO_CONTAINERS_BEHIND_FIR
 from coterie.actions.sandbox.isolation.job_processes import JobProcesses
 from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.actions.sandbox.processes.limits import suggest_memory_label
-from coterie.actions.sandbox.untrusted_files import open_directory, remove_tree
+from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.lines import SplitPolicy
+from coterie.system.directories import open_directory
 from coterie_protocols.policy import describe_sandbox_gap
 from coterie_protocols.workflow.model import Json
 

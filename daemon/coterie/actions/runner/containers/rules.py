@@ -21,8 +21,8 @@ from coterie.actions.runner.containers.ulimits import lower_ulimit
 from coterie.actions.runner.steps.step_use import JobStepFailed
 from coterie.actions.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.actions.sandbox.isolation.isolation import Level, ResourceLimits
-from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.actions.sandbox.workspace import Workspace
+from coterie.system.directories import open_directory
 from coterie.system.symlinks import resolve_links
 
 _ALLOWED_FLAGS: Final = frozenset(

@@ -9,8 +9,8 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.actions.sandbox.workspace import Workspace
+from coterie.system.directories import open_directory
 
 
 class WorkspaceMover:

@@ -16,7 +16,8 @@ from typing import Any, Final, cast
 
 from coterie.actions.runner.images.image_names import CACHE_KEY_PREFIX, UNEXPANDED_INSTRUCTIONS
 from coterie.actions.runner.images.store_directories import create_lock_files
-from coterie.actions.sandbox.untrusted_files import open_directory, read_guarded
+from coterie.actions.sandbox.untrusted_files import read_guarded
+from coterie.system.directories import open_directory
 
 RECORDS_BYTES_MAX: Final = 32 * 1024**2
 """The limit for all the files that are read from one storage."""

@@ -23,11 +23,11 @@ from coterie.actions.sandbox.isolation.toolchains import (
     append_toolchain_bins,
     build_toolchain_variables,
     find_toolchains,
-    get_user_homes,
     remove_coterie_venv,
     resolve_hidden_symlinks,
 )
 from coterie.actions.sandbox.workspace import Workspace
+from coterie.system.locations import get_user_homes
 
 COMMANDS_DIR: Final = "commands"
 """The directory in `Workspace.support` whose programs replace those of the machine in a sandbox."""

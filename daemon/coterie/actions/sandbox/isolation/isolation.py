@@ -22,14 +22,14 @@ from coterie.actions.sandbox.isolation.remedies import (
     format_ids_remedy,
     format_slirp_hint,
 )
-from coterie.actions.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
+from coterie.actions.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE, Destination, NetworkPlan
 from coterie.actions.sandbox.processes.image_root import ImageLayout
 from coterie.actions.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.actions.sandbox.processes.users import read_subordinate_ids
 from coterie.actions.sandbox.workspace import Workspace
 from coterie.system.links import find_links
-from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
+from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir, get_user_homes
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import OFFLINE_LABEL

@@ -28,11 +28,11 @@ from coterie.actions.sandbox.isolation.toolchains import (
     find_installation_root,
     find_package_dir,
     find_toolchain_dirs,
-    get_user_homes,
     list_toolchain_data,
 )
 from coterie.actions.sandbox.network.network_config import TUN_DEVICE
 from coterie.actions.sandbox.processes.masking import PROGRAM_DIRS
+from coterie.system.locations import get_user_homes
 from coterie.system.packages import format_package_command
 from coterie_protocols.policy import SandboxGap
 

@@ -14,13 +14,9 @@ from typing import Final
 
 from coterie.actions.sandbox.isolation.conda_logins import CACHED_FILES_MAX, list_conda_files_with_logins
 from coterie.actions.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
-from coterie.actions.sandbox.isolation.toolchains import (
-    find_package_dir,
-    find_toolchains,
-    get_user_homes,
-    list_extra_dirs,
-)
+from coterie.actions.sandbox.isolation.toolchains import find_package_dir, find_toolchains, list_extra_dirs
 from coterie.actions.sandbox.processes.masking import PROGRAM_DIRS
+from coterie.system.locations import get_user_homes
 
 SETTINGS_BYTES_MAX: Final = 1024 * 1024
 """A larger file is hidden without being read."""

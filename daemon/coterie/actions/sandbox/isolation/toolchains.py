@@ -6,14 +6,12 @@ version managers use to locate them. Directories that also contain tokens or key
 """
 
 import os
-import pwd
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from glob import escape, glob
 from typing import Final
 
 from coterie.actions.sandbox.processes.masking import list_private_settings
-from coterie.system.locations import get_home_dir
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,14 +77,6 @@ _DATA_PATHS: Final = {
 """The owner's data in toolchains: the databases of servers, and the packages of all projects, even private ones."""
 _OPT_DIR: Final = "/opt"
 _ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
-
-
-def get_user_homes() -> tuple[str, ...]:
-    """Return the home directories from HOME and from the passwd database, which may lack a container's user."""
-    try:
-        return tuple(dict.fromkeys((str(get_home_dir()), pwd.getpwuid(os.geteuid()).pw_dir)))
-    except KeyError:
-        return (str(get_home_dir()),)
 
 
 def find_toolchains(homes: Iterable[str], environ: Mapping[str, str] = os.environ) -> Iterator[tuple[Toolchain, str]]:

@@ -8,12 +8,12 @@ from itertools import count
 from pathlib import Path
 from zipfile import ZipFile
 
-from coterie.actions.sandbox.untrusted_files import open_directory
 from coterie.actions.source.data_directories import DataDirectories
 from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.features.exec.changes.change import Change, Entry, Version, find_file, name_new_member, read_version
 from coterie.features.exec.changes.target import ChangeTarget
 from coterie.features.exec.changes.transaction import Transaction
+from coterie.system.directories import open_directory, require_distinct_names
 from coterie_protocols.errors import UserError
 
 
@@ -46,6 +46,7 @@ class WorkingTree:
         if key in self._applied:
             self.skipped_count += bool(change.entries)
             return []
+        require_distinct_names(self._root, [*self._owners, *(entry.name for entry in change.entries)])
         local = [read_version(find_file(self._root, entry.name)) for entry in change.entries]
         updates = {
             number: self._prepare(entry, local[number], owner)

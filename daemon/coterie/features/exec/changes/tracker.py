@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zipfile import ZipFile
 
+from coterie.actions.sandbox.removal import remove_path
 from coterie.features.exec.changes.change import (
     Change,
     Entry,
@@ -23,7 +24,6 @@ from coterie.features.exec.changes.clean_tree import CleanTree, Differences
 from coterie.features.exec.changes.job_repository import JobRepository
 from coterie.features.exec.invocation import CHANGE_FILE, Invocation
 from coterie.features.exec.job.left_behind import is_bookkeeping
-from coterie.features.exec.job.removal import remove_path
 from coterie.formats.file_archive import FileEntry, Scan, escape_name, scan_outputs
 from coterie_protocols.errors import UserError
 

@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coterie.features.exec.job.removal import remove_path
+from coterie.actions.sandbox.removal import remove_path
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.lists.records import find_line_problem
 from coterie_protocols.errors import UserError

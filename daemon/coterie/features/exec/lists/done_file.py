@@ -94,10 +94,10 @@ class DoneFile:
     def _ends_inside_line(self, recorded_size: int, size: int) -> bool:
         """The first new line would be joined to the incomplete one. Binary output must stay as it is."""
         try:
-            with open(f"/proc/self/fd/{sys.stdout.fileno()}", "rb") as file:
+            with open(f"/dev/fd/{sys.stdout.fileno()}", "rb") as file:
                 file.seek(max(0, size - SCRIPT_BYTES_MAX, recorded_size - 1))
                 end = file.read()
-        except PermissionError:
+        except (PermissionError, FileNotFoundError):  # only Linux can open it again for reading
             return False
         return b"\0" not in end and not end.endswith(b"\n") and (b"\n" in end or not recorded_size)
 

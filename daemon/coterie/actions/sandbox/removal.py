@@ -1,6 +1,7 @@
 """Removes whatever a command has left at a path."""
 
 import shutil
+import sys
 from pathlib import Path
 
 
@@ -11,6 +12,8 @@ def remove_path(path: Path) -> None:
     try:
         shutil.rmtree(path)
     except (OSError, RecursionError):
+        if sys.platform != "linux":
+            raise
         from coterie.actions.sandbox.untrusted_files import remove_tree  # slow to import
 
         remove_tree(path)
