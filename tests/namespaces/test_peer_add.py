@@ -214,7 +214,7 @@ def test_three_hosts_are_upgraded_from_the_last_release_while_a_list_runs(office
         assert listing.poll() is None
         output, errors = listing.stdout.read(), listing.stderr.read()
     assert output.split() == list(map(str, range(2, 241))), errors
-    assert "cannot help" in errors
+    assert "not helping: b: it has a release before 0.7.0" in errors
     members = office.list_members("--socket ssh://a")
     assert {member["version"] for member in members.values()} == {"0.7"}
     assert "kept" in members["a"]["labels"]

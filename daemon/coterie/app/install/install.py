@@ -37,7 +37,7 @@ from coterie.app.install.unit_files import find_units_dir
 from coterie.settings.settings_file import read_settings_file
 from coterie.system.apparmor import LAUNCHER_DIR, restricts_namespaces
 from coterie.system.disk import translate_disk_errors
-from coterie.system.locations import UNIT_NAME
+from coterie.system.locations import MEMBERSHIP_FILE, UNIT_NAME
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import NotFound, UserError
 

@@ -3,9 +3,7 @@
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
-from coterie.cli.render.output import print_message
 from coterie.client.member_slots import count_member_slots
-from coterie.formats.humanize import format_names
 from coterie.formats.releases import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import GIT_LABEL
@@ -76,14 +74,6 @@ def can_dispatch(members: "Sequence[MemberDocument]") -> bool:
     return any(
         "work" in member["roles"] and _may_get_slots(member) and not member.get("is_temporary") for member in members
     )
-
-
-def warn_about_outdated(machines: "Sequence[MemberDocument]") -> None:
-    if names := [member["name"] for member in machines if _is_outdated(member) and not _is_away(member)]:
-        print_message(
-            f"warning: these machines cannot help, because their release is before 0.7.0: {format_names(names)}; "
-            "run: coterie peer upgrade HOST..."
-        )
 
 
 def _is_outdated(member: "MemberDocument") -> bool:

@@ -9,7 +9,6 @@ from coterie.cli.runs.recorded_names import fetch_recorded_names
 from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
-from coterie.client.member_slots import count_member_slots
 from coterie.features.exec.initial_state import seed_named_state, warn_about_discarded_state, warn_about_private_seed
 from coterie.features.exec.invocation import (
     REQUIREMENTS_FILE,
@@ -28,7 +27,6 @@ from coterie.features.exec.machines import (
     resolve_labels,
     select_machines,
     select_machines_with_git,
-    warn_about_outdated,
 )
 from coterie.features.exec.missing_files import warn_about_missing_files
 from coterie.features.exec.older_releases import check_release, list_queue_options
@@ -85,11 +83,9 @@ class Submission:
         self._machine_count = len(machines)
         self._batch_reason = explain_batches(members, machines)
         self._may_dispatch_anywhere = not can_dispatch(machines)
-        if options.has_items and not self._batch_reason:
-            if not can_dispatch(members):
-                hint = "give a machine that stays a slot: coterie config set slots 1"
-                raise UserError("only temporary machines run jobs, and they cannot keep the results of a list", hint)
-            warn_about_outdated([member for member in members if count_member_slots(member, labels)])
+        if options.has_items and not self._batch_reason and not can_dispatch(members):
+            hint = "give a machine that stays a slot: coterie config set slots 1"
+            raise UserError("only temporary machines run jobs, and they cannot keep the results of a list", hint)
         for option in list_queue_options(options, self._files):
             self.require_queue(option)
         if self._aliases:

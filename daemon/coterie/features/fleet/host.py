@@ -70,7 +70,7 @@ class Host:
         if answer == "Linux":
             raise UserError(
                 "it has no Python 3.11 to 3.14 with the modules ctypes, sqlite3, ssl and zlib",
-                "install one, as with `sudo apt install python3` or `uv python install 3.13`",
+                "install your distribution's python3, or run there: uv python install 3.13",
             )
         if answer != "python":
             raise UserError(f"it runs {answer}, but a daemon needs Linux")

@@ -15,8 +15,8 @@ from coterie_protocols.errors import UserError
 
 _IS_ACTIVE: Final = ("systemctl", "--user", "is-active", "coterie")
 _MANUAL_STEPS: Final = (
-    "run there: `coterie peer drain`; then `sudo apt install ./coterie_*.deb` for the package, or install the new "
-    "release and run `sudo coterie service install`, or restart the daemon as it was started; then `coterie doctor`"
+    "on that machine, run `coterie peer drain`, install the new release as you did the old one, and restart the "
+    "daemon; for the system service, that is `sudo coterie service install`"
 )
 
 
