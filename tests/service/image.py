@@ -75,7 +75,7 @@ def _build(image: Path) -> None:
 
 
 def _build_wheels(folder: Path, python: str) -> None:
-    """Build wheels of everything in requirements.lock for the given Python version."""
+    """Collect the packages of requirements.lock for the given Python version."""
     environment = {"python_full_version": python, "python_version": python.rpartition(".")[0], "extra": ""}
     requirements: list[str] = []
     for block in (ROOT / "requirements.lock").read_text(encoding="utf-8").replace("\\\n", " ").splitlines():
@@ -86,9 +86,9 @@ def _build_wheels(folder: Path, python: str) -> None:
     folder.mkdir(parents=True)
     names = folder / "wanted.txt"
     names.write_text("\n".join(requirements), encoding="utf-8")
-    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel", "--quiet"]
-    subprocess.run([*pip, "--no-deps", "--ignore-requires-python", "-w", folder, "-r", names], check=True)
-    download = [*pip[:-2], "download", "--quiet", "--no-deps", "--ignore-requires-python", "-d", folder, "-r", names]
-    subprocess.run(download, check=True)  # the hashes of a package without a wheel are those of its source
-    subprocess.run([*pip, "--no-deps", "-w", folder, "pip", "setuptools", "wheel"], check=True)  # pipx upgrades these
-    subprocess.run([*pip, "--no-deps", "-w", folder, *UNLOCKED_DEPENDENCIES], check=True)
+    pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "--quiet"]
+    # A wheel that was built here would not match the hash of its source in the lock file.
+    subprocess.run([*pip, "download", "--no-deps", "--ignore-requires-python", "-d", folder, "-r", names], check=True)
+    build = [*pip, "wheel", "--no-deps", "-w", folder]
+    subprocess.run([*build, "pip", "setuptools", "wheel"], check=True)  # pipx upgrades these
+    subprocess.run([*build, *UNLOCKED_DEPENDENCIES], check=True)
