@@ -113,9 +113,10 @@ def test_the_readme_installs_with_uv_and_no_compiler(tmp_path: Path) -> None:
     run(sys.executable, "-m", "pip", "install", "--quiet", "--target", tmp_path / "uv", "uv")
     copy_checkout(tmp_path / "coterie")
     env = {**make_isolated_env(tmp_path), "CC": "false", "UV_PYTHON": sys.executable}
+    env |= {"UV_TOOL_DIR": str(tmp_path / "tools"), "UV_TOOL_BIN_DIR": str(tmp_path / "bin")}
     run("sh", "-c", f"{tmp_path}/uv/bin/{line}", cwd=tmp_path / "coterie", env=env)
     shutil.rmtree(tmp_path / "coterie")
-    [python] = tmp_path.glob("**/uv/tools/coterie/bin/python")
+    python = tmp_path / "tools/coterie/bin/python"
     run(python, "-Ic", "import coterie.app.app, coterie.features.fleet.payload as payload; payload.build_payload()")
 
 

@@ -68,7 +68,7 @@ def install(
     running = _find_daemon(paths)
     membership = install_service(
         paths,
-        InstallOptions(token, name, later, containers, gpus, running and partial(_stop_daemon, running)),
+        InstallOptions(token, name, later, containers, gpus, partial(_stop_daemon, running) if running else None),
         _make_action_reporter(actions, as_json),
     )
     steps = list_next_steps(paths, membership)

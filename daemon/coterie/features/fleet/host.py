@@ -127,6 +127,7 @@ class Host:
         """Return a command for the owner of the service, and what must precede its input."""
         if not self.is_system or self.facts["is_root"]:
             return list(command), ""
+        command = ["env", "PYTHONDONTWRITEBYTECODE=1", *command]  # the user could never remove root's files
         if self._password is None:
             return ["sudo", "--non-interactive", *command], ""
         return [*_SUDO_WITH_PASSWORD, *command], f"{self._password}\n"
