@@ -111,7 +111,7 @@ def test_every_import_is_a_declared_dependency_and_every_dependency_is_imported(
         for requirement in chain(*project["optional-dependencies"].values())
     }
     declared = {canonicalize_name(Requirement(requirement).name) for requirement in project["dependencies"]}
-    assert needed - extras == declared - DATA_PACKAGES
+    assert needed - (extras - declared) == declared - DATA_PACKAGES
     assert extras & needed
 
 

@@ -74,7 +74,7 @@ def test_tolerated_failures_are_listed_and_resumed(user) -> None:
     assert (user.tree / "rest").read_text() == "3\n"
     failed = read_records(user.read("--json")[0])[3]
     assert (failed["status"], failed["exit_code"], failed["output"]) == ("failure", 1, "3\n")
-    assert "Failed: 3" in finish(user.start("last", verb="logs"), 0)[0].decode()
+    assert "4 3 | failed: exit code 1" in finish(user.start("last", verb="logs"), 0)[0].decode()
     (user.home / "repaired").touch()
     assert user.run("--resume", find_run(stderr))[0] == b"0\n1\n2\n3\n"
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
-from coterie.formats.map_progress import FailedItem
+from coterie.formats.map_progress import Activity, ErrorGroup, FailedItem
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.names import RUN_CHARS_SHOWN as RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.finality import Finality
@@ -131,6 +131,18 @@ class JobView:
 
 
 @dataclass(frozen=True, slots=True)
+class MapMachineView:
+    """A machine's part in a list. `rate` is in items per second, and `running` counts its items in progress."""
+
+    name: str
+    activity: Activity
+    done: int
+    failed: int
+    running: int
+    rate: float | None
+
+
+@dataclass(frozen=True, slots=True)
 class MapView:
     """A distributed map. The job with its `id` gathers the results of the jobs in `parts`.
 
@@ -153,6 +165,15 @@ class MapView:
     """The parts that need rows of their own, because they have another problem than failed items."""
     output_bytes: int | None = None
     """The size of the results of a command's list."""
+    dispatcher: str = ""
+    """The job that hands out the items. A map that runs in batches has none, and lacks the following."""
+    problem: str = ""
+    """Why the list has ended early, unless that was because of its items' failures."""
+    errors: tuple[ErrorGroup, ...] = ()
+    """The commonest ones."""
+    machines: tuple[MapMachineView, ...] = ()
+    history: tuple[tuple[int, int], ...] = ()
+    """Times in Unix milliseconds, each with the number of items that had finished."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,6 +229,8 @@ class RunView:
     overtaken_by: str | None = None
     """A newer run that has started a protected job in the same group or environment. Null in lists."""
     maps: tuple[MapView, ...] = ()
+    is_command: bool = False
+    """Whether `coterie exec` has started it."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:
@@ -432,9 +455,9 @@ class StatusView:
     """Set if the quorum depends on machines that sleep. `voters_fix` has the remedy."""
     voters_fix: str = ""
     is_synced: bool = False
+    """Whether this machine has had all events of another one at some time since the daemon started."""
     vanished: int = 0
     """How many of the `members` are temporary and offline."""
-    """Whether this machine has had all events of another one at some time since the daemon started."""
     accepts_packed_trees: bool = False
     """Whether the releases of all members allow a source tree whose files are only in its Git pack."""
     accepts_limited_history: bool = False

@@ -240,10 +240,32 @@ class JobDocument(TypedDict):
     has_failed: NotRequired[bool]
 
 
+class MapMachineDocument(TypedDict):
+    name: str
+    activity: Literal["preparing", "ready", "absent"]
+    done: int
+    failed: int
+    running: int
+    rate: float | None
+
+
 class FailedItemDocument(TypedDict):
     index: int
     input: str
     error: str
+
+
+class NamedItemDocument(TypedDict):
+    number: int
+    text: str
+    record: NotRequired[int]
+
+
+class ErrorGroupDocument(TypedDict):
+    error: str
+    count: int
+    machines: list[str]
+    examples: list[NamedItemDocument]
 
 
 class MapDocument(TypedDict):
@@ -261,6 +283,11 @@ class MapDocument(TypedDict):
     parts: list[str]
     troubled_parts: list[str]
     output_bytes: NotRequired[int | None]
+    dispatcher: NotRequired[str]
+    problem: NotRequired[str]
+    errors: NotRequired[list[ErrorGroupDocument]]
+    machines: NotRequired[list[MapMachineDocument]]
+    history: NotRequired[list[list[Any]]]
 
 
 class RunDocument(TypedDict):
@@ -297,6 +324,7 @@ class RunDocument(TypedDict):
     cancelled_by_person: NotRequired[PersonDocument | None]
     overtaken_by: NotRequired[str | None]
     maps: NotRequired[list[MapDocument]]
+    is_command: NotRequired[bool]
     schema: Literal["coterie.run/1"]
 
 
@@ -1079,6 +1107,7 @@ class RunRowDocument(TypedDict):
     run_number: NotRequired[int]
     is_rollback: NotRequired[bool]
     items: NotRequired[str]
+    is_command: NotRequired[bool]
     schema: Literal["coterie.run-row/1"]
 
 

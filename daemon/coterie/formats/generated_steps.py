@@ -7,6 +7,9 @@ from typing import Final
 
 RUN_MODULE: Final = 'exec "$COTERIE_PYTHON" -P -m'
 """Starts the script of each such step. A module's name follows."""
+COMMAND_DIRECTORY: Final = "exec/"
+"""Where the workflow files of commands appear to be."""
+COMMAND_JOB: Final = "command"
 FIRST_LINE: Final = "The command's standard error follows."
 LAST_LINE: Final = "The command has ended."
 MARKER_LINES: Final = frozenset({FIRST_LINE, LAST_LINE, "::stop-commands::***", "::***::"})

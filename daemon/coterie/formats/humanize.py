@@ -50,6 +50,10 @@ def format_duration(seconds: float) -> str:
     return f"{whole_seconds} s"
 
 
+def format_rate(per_s: float) -> str:
+    return f"{per_s:,.1f}/s" if per_s >= 0.1 else f"{3600 * per_s:.1f}/h"
+
+
 def truncate_to_fit(text: str, chars_max: int) -> str:
     """Truncate `text` to at most `chars_max` characters, including the ellipsis."""
     return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"

@@ -26,7 +26,7 @@ _PLUMBING: Final = re.compile(
     re.MULTILINE,
 )
 """The script and the variables of a step that Coterie generated, and the lines that pause workflow commands."""
-LogPrinter = Callable[[str, str], None]
+LogPrinter = Callable[[str, str], object]
 """A callback that prints log lines: (job or step name, lines)."""
 
 

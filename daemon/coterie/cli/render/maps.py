@@ -1,6 +1,5 @@
 """Shows the jobs of a distributed map as one row."""
 
-from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -24,12 +23,3 @@ def _build_row(job: "JobDocument", entry: "MapDocument") -> "JobDocument":
     if job["status"] in ("failure", "cancelled"):
         reason = job["reason"] if entry["total"] is None else f"{reason}; {job['reason']}"
     return {**job, "status": entry["status"], "started_at": entry["started_at"], "peer": None, "reason": reason}
-
-
-def format_failed_items(run: "RunDocument") -> Iterator[str]:
-    """Yield a line for each failed item that the run describes. The lines contain text from jobs."""
-    for entry in run.get("maps", ()):
-        for item in entry["failures"]:
-            yield f"{entry['id']}[{item['index']}] {item['input']}: {item['error']}"
-        if (others := entry["failed"] - len(entry["failures"])) > 0:
-            yield f"and {others:,} more; to list all in Python: Client().run({run['run']!r}).items({entry['id']!r})"

@@ -6,10 +6,12 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import TextIO
 
+from coterie.cli.render.status_line import STATUS_LINE
 from coterie.cli.render.terminal_text import ColoredText, flatten_line, strip_control_sequences
 from coterie.formats.lines import BIDI_CONTROLS
 from coterie_protocols.errors import UserError
 
+DEFAULT_WIDTH = 80
 ANSI_CODES = {"bold": "1", "dim": "2", "red": "31", "green": "32", "yellow": "33", "blue": "34", "cyan": "36"}
 STATUS_STYLES = {
     "success": ("✓", "green"),
@@ -80,7 +82,16 @@ def sanitize_output(text: str) -> str:
 def print_message(text: str) -> None:
     """Print a message to stderr, so that it never mixes with data. In a terminal, wrap it."""
     text = strip_control_sequences(text, keep_colors=supports_color(sys.stderr))
+    STATUS_LINE.clear()
     print(_wrap_message(text, sys.stderr), file=sys.stderr, flush=True)
+
+
+def show_status(text: str) -> bool:
+    """Show progress until the next message, and return whether stderr is a terminal, which that needs."""
+    width = get_terminal_width(sys.stderr)
+    if width is not None:
+        STATUS_LINE.show(text, width)
+    return width is not None
 
 
 def print_for_scripts(value: str) -> None:
@@ -171,11 +182,15 @@ def wrap_to_terminal(text: str, indent: int) -> str:
 
 def get_terminal_width(stream: TextIO | None = None) -> int | None:
     """Return the terminal width, or None if `stream` (by default stdout) is not a terminal and must not be wrapped."""
-    if not (stream or sys.stdout).isatty():
+    stream = stream or sys.stdout
+    if not stream.isatty():
         return None
-    from shutil import get_terminal_size
-
-    return get_terminal_size().columns
+    if os.environ.get("COLUMNS", "").isdecimal() and int(os.environ["COLUMNS"]):
+        return int(os.environ["COLUMNS"])
+    try:
+        return os.get_terminal_size(stream.fileno()).columns or DEFAULT_WIDTH
+    except OSError:  # a terminal that is not a device, such as an editor's console
+        return DEFAULT_WIDTH
 
 
 def print_fields(fields: Mapping[str, str]) -> None:

@@ -50,9 +50,15 @@ class ListedRun(NamedTuple):
     failure: str = ""
 
 
+def _is_command_or_map(row: RunRowDocument) -> bool:
+    return bool(row.get("is_command") or row.get("items"))
+
+
 def _get_kind(row: RunRowDocument) -> str:
     if row.get("is_debug"):
         return "debug"
+    if _is_command_or_map(row):
+        return "run"
     return "shadow" if row.get("is_shadow") else "trial" if row.get("is_trial") else "run"
 
 
@@ -68,7 +74,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
     total, attempt, failure = sum(counts.values()), row.get("run_attempt", 1), row["failure"]
     branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row.get("pull_request") else row["branch"]
     why = row.get("why") or ""
-    return ListedRun(
+    listed = ListedRun(
         shorten_run_id(row["run"]),
         _get_kind(row),
         format_status(
@@ -90,6 +96,9 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         if failure
         else (why if why.startswith(QUORUM_WAIT) else row.get("obsolete_reason", "")),
     )
+    if _is_command_or_map(row):
+        return listed._replace(event="", done="", failure=failure["message"] if failure else listed.failure)
+    return listed
 
 
 def _format_late_cancel(row: RunRowDocument) -> str:

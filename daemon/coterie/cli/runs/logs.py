@@ -1,7 +1,8 @@
 """`coterie workflow logs` and `summary`: the output and step summaries of runs and executions."""
 
 import threading
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -15,10 +16,13 @@ from coterie.cli.options import (
     web_option,
 )
 from coterie.cli.render.execution_table import STEP_FINISHED
+from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.lists import find_list, has_internal_jobs
 from coterie.cli.render.log_blocks import LogPrinter, make_log_printer, split_blocks
 from coterie.cli.render.log_text import join_summaries, print_markdown
 from coterie.cli.render.output import print_json, print_message
 from coterie.cli.render.terminal_text import flatten_line, visible_width
+from coterie.cli.runs.command_logs import LogFilter, WorkLogs, find_failed_items, print_selected
 from coterie.cli.runs.follow import (
     JOB_FINISHED,
     POLL_INTERVAL_S,
@@ -54,6 +58,8 @@ TRANSIENT_EXIT_CODES = (NOT_FOUND, 75)  # not-found and try-later
 @click.option("-f", "--follow", is_flag=True, help="Stream the logs until the jobs finish.")
 @click.option("--attempt", type=click.IntRange(1), help="Show this attempt  [default: the accepted or latest one]")
 @click.option("-t", "--timestamps", is_flag=True, help="Show timestamps, and the lines that a terminal folds.")
+@click.option("--item", type=click.IntRange(0), metavar="N", help="Show only this item of a list or a map.")
+@click.option("--all", "everything", is_flag=True, help="Also show the internal lines of a command, a list or a map.")
 @log_failed_option
 @web_option
 def logs(
@@ -64,10 +70,15 @@ def logs(
     follow: bool,
     attempt: int | None,
     timestamps: bool,
+    item: int | None,
+    everything: bool,
     log_failed: bool,
     web: bool,
 ) -> None:
     """Print the logs of JOB in RUN, or of all its jobs.
+
+    For a command, a list or a map, prints only its own messages, each after the number of its item. `coterie output`
+    has a command's standard output.
 
     JOB can be a short name: `test` selects every job of that matrix, and `3.12` selects `test (3.12)`. For an
     execution, JOB is a step. If there are several jobs, each line is prefixed with its job's name.
@@ -82,6 +93,17 @@ def logs(
     client, document = find_run(socket, run)
     if web:
         open_run_page(client, document, job, as_json)
+        return
+    is_raw = everything or as_json or job is not None
+    if item is not None:
+        _require_item(document, item, is_raw=is_raw)
+    if (
+        not is_execution(document)
+        and has_internal_jobs(document)
+        and not is_raw
+        and (item is not None or not log_failed)
+    ):
+        _print_own_messages(client, document, None if item is None else {item}, follow=follow, timestamps=timestamps)
         return
     if log_failed:
         print_failed_logs(client, document, job, as_json, timestamps)
@@ -100,6 +122,35 @@ def logs(
     print_logs(source, names[0] if len(names) == 1 else None, attempt, follow, as_json, timestamps)
 
 
+def _require_item(document: RunOrExecutionDocument, item: int, *, is_raw: bool) -> None:
+    if is_raw:
+        raise UserError("--item cannot be combined with JOB, --all or --json", "omit them")
+    if is_execution(document) or find_list(document) is None:
+        raise UserError("--item applies only to a run that is one list or one map", "omit it")
+
+
+def _print_own_messages(
+    client: Client, run: RunDocument, items: Container[int] | None, *, follow: bool, timestamps: bool
+) -> None:
+    def build_filter() -> LogFilter:
+        return LogFilter(run, items, timestamps=timestamps)
+
+    if follow and not run["ended_at"]:
+        filters = defaultdict[str, LogFilter](build_filter)
+        _follow_all(JobLogSource(client, run), lambda job, block: print_selected(filters[job], block))
+        return
+    logs = WorkLogs(client, run)
+    count = 0
+    for log in logs:
+        log_filter = build_filter()
+        count += sum(print_selected(log_filter, block) for block in log)
+    if gaps := logs.list_gaps():
+        raise TryLater("\n".join(gaps), "try again when those machines are online")
+    if not count:
+        output = f"; for the output: coterie output {shorten_run_id(run['run'])}" if run.get("is_command") else ""
+        print_message(f"there are no messages{output}")
+
+
 def print_failed_logs(
     client: Client, document: RunOrExecutionDocument, job: str | None, as_json: bool, timestamps: bool
 ) -> None:
@@ -114,6 +165,11 @@ def print_failed_logs(
             print_message("no step has failed")
         show = make_log_printer(document["id"], as_json, timestamps, _measure_names(parts))
         _print_all(StepLogSource(client, document), parts, show)
+        return
+    entry = find_list(document)
+    if entry is not None and entry["failed"] and job is None and not as_json:
+        items = find_failed_items(WorkLogs(client, document))
+        _print_own_messages(client, document, items, follow=False, timestamps=timestamps)
         return
     names = [failed["id"] for failed in list_culprits(document)] if job is None else find_jobs(document, job)
     show = make_log_printer(document["run"], as_json, timestamps, _measure_names(names))

@@ -32,7 +32,8 @@ from coterie.cli.render.insights import (
     format_pending_deployments,
     format_tests,
 )
-from coterie.cli.render.maps import find_merged_jobs, format_failed_items
+from coterie.cli.render.lists import format_failed_items, has_internal_jobs
+from coterie.cli.render.maps import find_merged_jobs
 from coterie.cli.render.omissions import format_omissions
 from coterie.cli.render.output import (
     STATUS_STYLES,
@@ -47,6 +48,7 @@ from coterie.cli.render.output import (
 from coterie.cli.render.run_context import format_breakage, format_request, format_source, select_context
 from coterie.cli.render.run_list import describe_failure, get_local_source
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
+from coterie.cli.runs.list_status import print_list_status
 from coterie.cli.runs.newest import newest_run_argument
 from coterie.cli.runs.pages import open_run_page
 from coterie.cli.runs.targets import find_run, is_execution
@@ -80,14 +82,15 @@ ANNOTATION_STYLES = {"error": ("✗", "red"), "warning": ("!", "yellow"), "notic
     "--all",
     "everything",
     is_flag=True,
-    help=f"Show the steps of all jobs, or more than {STEPS_SHOWN} steps of an execution.",
+    help=f"Show all jobs with their steps, or more than {STEPS_SHOWN} steps of an execution.",
 )
 @log_failed_option
 @web_option
 def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_failed: bool, web: bool) -> None:
     """Show a run with its jobs, or an execution with its steps.
 
-    For a run, also shows failed and flaky tests, the steps of failed jobs, and all errors, warnings and notices.
+    A command or a list is shown with its items, machines and errors. For another run, this also shows failed and
+    flaky tests, the steps of failed jobs, and all errors, warnings and notices.
 
     RUN is a number in the current repository, such as 5 or 'CI #5', an ID, or a unique prefix of one. For executions,
     it can also be @last, @last-failed, or a workflow ID, which selects that workflow's newest execution. With --json,
@@ -104,6 +107,9 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
         return
     if is_execution(document):
         _show_execution_status(client, document, everything, as_json)
+        return
+    if has_internal_jobs(document) and not everything and not as_json:
+        print_list_status(document, map_peer_names(client.members()))
         return
     has_finished_jobs = any(job["ended_at"] for job in document["jobs"])
     jobs = client.run_steps(document["run"])["jobs"] if has_finished_jobs else []
@@ -196,7 +202,7 @@ def print_run(
         print_text(colorize("  debug run; it is not a result of the branch", "dim"))
     elif run.get("is_shadow"):
         print_text(colorize("  shadow run; it skips the jobs that need secrets, environments or write access", "dim"))
-    elif run.get("is_trial"):
+    elif run.get("is_trial") and not has_internal_jobs(run):
         print_text(colorize("  trial run of local files; it is not the result of a branch", "dim"))
     if original := run.get("rerun_of"):
         print_text(colorize(f"  attempt {run['run_attempt']}: rerun of {shorten_run_id(original)}", "dim"))
@@ -293,7 +299,7 @@ def _format_row(job: JobDocument, names: Mapping[str, str]) -> list[str]:
 def print_steps(run: RunDocument, jobs: Sequence[JobStepsDocument], everything: bool) -> None:
     """Print the steps of failed jobs, or of all jobs with `everything`, and then the annotations, errors first."""
     run, jobs = sanitize_document(run), sanitize_document(jobs)
-    if items := [f"  {flatten_line(line)}" for line in format_failed_items(run)]:
+    if items := [f"  {line}" for line in format_failed_items(run)]:
         print_tests(["Failed items", *items])
     if not everything:
         merged = find_merged_jobs(run)

@@ -38,6 +38,7 @@ from coterie.cli.render.formatting import (
     shorten_run_id,
 )
 from coterie.cli.render.insights import fetch_test_histories, format_tests
+from coterie.cli.render.lists import has_internal_jobs
 from coterie.cli.render.log_text import format_log_line
 from coterie.cli.render.maps import merge_map_jobs
 from coterie.cli.render.output import print_json, print_message, print_text
@@ -52,6 +53,7 @@ from coterie.cli.runs.follow import (
     RunFollower,
     collect_new_input_requests,
 )
+from coterie.cli.runs.list_status import print_list_status
 from coterie.cli.runs.status import (
     format_job_note,
     format_job_peer,
@@ -267,7 +269,9 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool, until_fi
     if final.get("finality") == "provisional" and not as_json:
         print_message(f"provisional: {flatten_line(final['finality_note'])}")
         print_message(f"to wait for the final result: coterie watch {shorten_run_id(run)} --final")
-    if final["status"] != "success" and list_failed_jobs(final) and not as_json:
+    if final["status"] != "success" and has_internal_jobs(final) and not as_json:
+        print_list_status(final, map_peer_names(client.members()))
+    elif final["status"] != "success" and list_failed_jobs(final) and not as_json:
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)
         print_failures(fetch_failed_steps(client, final, jobs), map_job_names(final))

@@ -16,6 +16,7 @@ from coterie.cluster.overview.insights.sources import Sources
 from coterie.cluster.overview.repositories import Selection
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import CommitView, RunRow
+from coterie.cluster.runs.commands import is_command_or_map
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.scheduling.runs.run import Run, RunStatus
 
@@ -31,6 +32,10 @@ DETAILS_MAX: Final = 25
 DEPLOYMENTS_INSPECTED_MAX: Final = 200
 """The number of a repository's newest runs, apart from pull requests, in which its row looks for deployments."""
 CACHED_MAX: Final = 1024
+COMMANDS_SHOWN: Final = 8
+"""The number of commands and maps in progress, and separately of those that have ended."""
+COMMANDS_INSPECTED_MAX: Final = 2000
+"""The number of the newest runs in which the home page looks for them."""
 
 ListApprovable = Callable[[Run], Awaitable[Container[str]]]
 
@@ -67,6 +72,8 @@ class HomeView:
     failing_pull_requests: tuple[RunRow, ...]
     failing_pull_requests_total: int
     again_s: float | None = None
+    commands: tuple[RunRow, ...] = ()
+    """The newest runs of `coterie exec` and of maps, with those in progress first. Only the owner gets them."""
     schema: Literal["coterie.home/1"] = "coterie.home/1"
 
 
@@ -138,7 +145,15 @@ class HomeQueries:
             failing = [entry for entry in failing if rows.get_commit(entry).author.casefold() == login.casefold()]
         shown = await rows.build_rows([*broken[:FAILURES_SHOWN], *failing[:FAILURES_SHOWN]])
         split = min(len(broken), FAILURES_SHOWN)
-        return HomeView(tuple(repositories), shown[:split], len(broken), shown[split:], len(failing))
+        commands = () if login else await rows.build_rows(self._select_commands())
+        return HomeView(tuple(repositories), shown[:split], len(broken), shown[split:], len(failing), commands=commands)
+
+    def _select_commands(self) -> list[IndexEntry]:
+        newest = islice(self._sources.index.iter_newest(), COMMANDS_INSPECTED_MAX)
+        entries = [entry for entry in newest if is_command_or_map(entry.run)]
+        active = [entry for entry in entries if entry.status in ("queued", "running")]
+        ended = [entry for entry in entries if entry.status not in ("queued", "running")]
+        return active[:COMMANDS_SHOWN] + ended[:COMMANDS_SHOWN]
 
     def _select_failure(self, latest: Sequence[IndexEntry]) -> list[IndexEntry]:
         """Return the first failed run, if any. A timeout counts."""

@@ -129,6 +129,7 @@ class RunRowBuilder:
             person=run.person.login if run.person else "",
             run_number=commit.run_number,
             items=_describe_items(run),
+            is_command=run.is_command,
             is_rollback=is_rollback(entry.run, self._replica.runs),
         )
         if (
@@ -179,6 +180,8 @@ def _describe_items(run: RunView) -> str:
             count = format_count(entry.total or 0, "item")
             done = count if entry.done == (entry.total or 0) else f"{entry.done:,} of {count}"
             return f"{done}, {format_binary_size(entry.output_bytes)}"
+        if run.is_command and entry.total:  # it runs in batches
+            return f"{entry.done:,} of {format_count(entry.total, 'item')}"
     return ""
 
 

@@ -114,6 +114,8 @@ class RunRow:
     """Whether this is a rerun that deploys to an environment to which a newer run has deployed."""
     items: str = ""
     """For a command's list, how many items are done, and the size of their output."""
+    is_command: bool = False
+    """Whether `coterie exec` has started it."""
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

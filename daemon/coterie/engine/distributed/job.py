@@ -309,6 +309,7 @@ class StepPrinter:
         """What workers have printed for the caller."""
         self.add_mask: Callable[[str], object] | None = None
         """Set if the runner does not look for commands in the job's output."""
+        self.label_line: Callable[[str], str] = lambda step: f"[{step}] " if self._is_whole_workflow else ""
 
     def line(self, record: ExecutionRecord, step: str, attempt: int, text: str) -> None:
         """Print one line of a step's output."""
@@ -321,7 +322,7 @@ class StepPrinter:
             self.warnings[:] = dict.fromkeys((*self.warnings, text.removeprefix(WARNING_PREFIX)))
             if self.add_mask is not None:
                 text = f"warning: {text.removeprefix(WARNING_PREFIX)}"
-        self._write(self._add_prefix(step, text))
+        self._write(self.label_line(step) + text)
 
     def ended(self, record: ExecutionRecord, step: str, attempt: int) -> None:
         """Do nothing, since lines are not buffered."""
@@ -352,9 +353,6 @@ class StepPrinter:
             )
         elif step != self._step:
             self._write(format_workflow_command("warning", message))
-
-    def _add_prefix(self, step: str, text: str) -> str:
-        return f"[{step}] {text}" if self._is_whole_workflow else text
 
     def _print_transition(self, live: ExecutionState, row: StepRow) -> None:
         step = live.steps.id(row.position)

@@ -55,6 +55,7 @@ class _LaneServer(MapExecutor):
         work = self._work
         workspaces = Workspaces(work.checkout, work.temporary, self._settings["items_at_once"])
         calls = ItemCalls(host, host.submissions.live[call.context.execution_id], work.step, work.outbox, workspaces)
+        printer.label_line = calls.label_line
         control = Connection(self._address)
         try:
             async with anyio.create_task_group() as tasks:

@@ -22,6 +22,7 @@ from coterie.engine.queue.earlier_errors import decode_errors, encode_error
 from coterie.engine.queue.workspaces import Workspaces
 from coterie.engine.steps.process import ProcessExecutor
 from coterie.engine.templates import is_fixed
+from coterie.formats.item_logs import format_label
 from coterie.formats.lists.plan import ITEMS_MAX
 
 
@@ -77,8 +78,8 @@ class ItemCalls:
         self.is_paced = bool(child.rate or child.host_rate)
         self._can_load = child.type == "process" and "function" in child.config and is_fixed(child.config)
 
-    def name_item(self, index: int) -> str:
-        return self._live.steps.id(self._first + index)
+    def label_line(self, step: str) -> str:
+        return format_label(self._live.steps.position(step) - self._first)
 
     async def ensure_worker(self) -> bool:
         """Load the function in a new worker unless one is idle, and return whether that was so. Raise StepFailed."""

@@ -19,6 +19,7 @@ from coterie.engine.queue.item_calls import FailedTry, ItemCalls, ItemTry
 from coterie.engine.queue.memory_limit import MemoryLimit
 from coterie.engine.queue.results import Results
 from coterie.formats.file_archive import Scan, scan_outputs
+from coterie.formats.item_logs import format_failure
 from coterie.formats.lists.executor_frames import GIVE_BACK_S, INLINE_BYTES_MAX, LEASE_BYTES_MAX, FromExecutor
 from coterie.formats.lists.plan import Item
 from coterie.formats.lists.records import Record, Row
@@ -96,7 +97,7 @@ class Lane:
         failure = result.failure
         pause_s = failure.retry_after_s or 0.0
         lease.is_over |= bool(pause_s)
-        print_line(f"Failed: {self._calls.name_item(row.position)}: {failure.summary}")
+        print_line(format_failure(row.position, failure.summary))
         if self._memory.problem:
             self._connection.send(FromExecutor.NOTICE, topic="memory", text=self._memory.problem)
         if result.delay_s is not None:

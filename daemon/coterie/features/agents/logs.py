@@ -5,8 +5,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.lists import has_internal_jobs
 from coterie.cli.render.log_blocks import split_blocks
 from coterie.cli.render.log_text import format_log_line
+from coterie.cli.runs.command_logs import LogFilter, WorkLogs
 from coterie.cli.runs.targets import find_job
 from coterie.client.calls.client import Client
 from coterie.features.agents.quoting import format_call, quote_lines, quote_name, take_last_lines
@@ -24,13 +26,18 @@ def read_log_excerpt(client: Client, run: RunDocument, job: str, lines: int, sea
 
     Raise NotFound if the job does not exist or has no log yet.
     """
-    name = find_job(run, job) if job else _choose_default_job(run)
-    blocks = (block for _, block in split_blocks(client.log(run["run"], name, None, False)))
+    if not job and has_internal_jobs(run):
+        name = ""
+        blocks = _iter_own_messages(client, run)
+    else:
+        name = find_job(run, job) if job else _choose_default_job(run)
+        blocks = (block for _, block in split_blocks(client.log(run["run"], name, None, False)))
     excerpt = _search(blocks, search, before, lines) if search else _tail(blocks, before, lines)
     visible_lines = take_last_lines(
         quote_lines(f"{number}: {text}" if search else text for number, text in excerpt.lines)
     )
-    source = f"{excerpt.total:,} lines in job {quote_name(name)} of run {shorten_run_id(run['run'])}"
+    place = f" in job {quote_name(name)}" if name else ""
+    source = f"{excerpt.total:,} lines{place} of run {shorten_run_id(run['run'])}"
     if not visible_lines:
         return f"no lines {f'containing {quote_name(search)} ' if search else ''}among the {source}"
     first, last = excerpt.lines[-len(visible_lines)][0], excerpt.lines[-1][0]
@@ -45,6 +52,15 @@ def read_log_excerpt(client: Client, run: RunDocument, job: str, lines: int, sea
         earlier = format_call("get_logs", run=shorten_run_id(run["run"]), job=name, **search_argument, before=first)
         response.append(f"next: {earlier} for earlier lines")
     return "\n".join(response)
+
+
+def _iter_own_messages(client: Client, run: RunDocument) -> Iterator[str]:
+    logs = WorkLogs(client, run)
+    for log in logs:
+        log_filter = LogFilter(run)
+        for block in log:
+            yield from (f"{label} | {text}" if label else text for label, text in log_filter.select(block))
+    yield from logs.list_gaps()
 
 
 class LogExcerpt(NamedTuple):

@@ -26,8 +26,9 @@ from coterie.cli.render.insights import (
     format_tests,
     list_timing_rows,
 )
-from coterie.cli.render.maps import format_failed_items
+from coterie.cli.render.lists import format_failed_items, has_internal_jobs
 from coterie.cli.render.run_context import format_breakage
+from coterie.cli.runs.list_status import describe_outcome
 from coterie.cli.runs.paused_jobs import list_pauses
 from coterie.cli.runs.repository_reports import select_repository
 from coterie.cli.runs.status import fetch_row, format_rerun_command, should_suggest_rerun
@@ -51,6 +52,8 @@ _STATUS_ORDER: Final = ("failure", "cancelled", "running", "queued", "waiting", 
 
 def format_run_report(client: Client, run: RunDocument) -> str:
     """Describe a run and its jobs, with the last log lines and error annotations of failed jobs."""
+    if has_internal_jobs(run):
+        return "\n".join(_iter_list_report(client, run))
     steps = client.run_steps(run["run"])["jobs"] if any(job["ended_at"] for job in run["jobs"]) else []
     lines = [
         format_run_line(run),
@@ -64,6 +67,13 @@ def format_run_report(client: Client, run: RunDocument) -> str:
         lines += _format_annotations(steps)
         lines += _quote_section("what broke the branch", format_breakage(fetch_row(client, run)))
     return "\n".join([*lines, f"next: {suggest_next_call(run)}"])
+
+
+def _iter_list_report(client: Client, run: RunDocument) -> Iterator[str]:
+    yield format_run_line(run)
+    yield from _quote_section("outcome", describe_outcome(run, map_peer_names(client.members())))
+    yield from _quote_section("failed items", format_failed_items(run))
+    yield f"next: {suggest_next_call(run)}"
 
 
 def format_repository_report(client: Client, name: str) -> str:
@@ -92,8 +102,7 @@ def format_run_line(run: RunDocument) -> str:
     )
     line = (
         f"run {shorten_run_id(run['run'])}: {get_run_conclusion(run)}{format_finality(run)}, "
-        f"workflow {quote_name(run['workflow'])}, "
-        f"{run['event']}, {time}"
+        f"workflow {quote_name(run['workflow'])}, " + (time if has_internal_jobs(run) else f"{run['event']}, {time}")
     )
     note = run.get("finality_note", "")
     return "\n".join([line, *quote_text(note)]) if note.startswith(QUORUM_WAIT) else line
@@ -120,8 +129,9 @@ def suggest_next_call(run: RunDocument) -> str:
         )
     if failed:
         rerun_call = format_rerun_command(run) if "folder" in run else format_call("rerun", run=name)
-        rerun = f"; {rerun_call} reruns the failed jobs" if should_suggest_rerun(run) else ""
-        return f"{format_call('get_logs', run=name, job=failed[0])} shows more lines{rerun}"
+        rerun = f"; {rerun_call} repeats what has failed" if should_suggest_rerun(run) else ""
+        job_argument = {} if has_internal_jobs(run) else {"job": failed[0]}
+        return f"{format_call('get_logs', run=name, **job_argument)} shows more lines{rerun}"
     if run["status"] == "success":
         return (
             f"{format_call('get_artifact', run=name)} lists artifacts; {format_call('get_logs', run=name)} "

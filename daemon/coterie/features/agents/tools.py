@@ -145,7 +145,7 @@ def list_runs(
 
 def get_logs(
     run: RunArgument,
-    job: Annotated[str, Field(description="Default: the first failed job")] = "",
+    job: Annotated[str, Field(description="Default: a command's messages, or the first failed job")] = "",
     lines: Annotated[int, Field(ge=1, le=500)] = 100,
     search: Annotated[str, Field(description="Only lines containing this text")] = "",
     before: Annotated[int, Field(ge=0, description="Only lines before this line number")] = 0,

@@ -11,6 +11,7 @@ from coterie.api.routes.blobs import BlobView
 from coterie.api.uploads import read_with_timeout
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
+from coterie.cluster.runs.commands import is_command
 from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.exec.invocation import STEP, name_workflow_file
 from coterie.features.exec.live.service import OFFSET_MAX, STDOUT_SERVICE, LiveOutputService, LiveOutputView
@@ -155,10 +156,6 @@ def _could_run(node: Node, peer: PeerId, run: Run) -> bool:
     return capacity.offers(peer, spec.labels)
 
 
-def _is_command(run: Run) -> bool:
-    return run.origin is not None and run.origin.file[1].startswith("exec/") and STEP in run.specs
-
-
 def _get_schedule(run: Run) -> str:
     key = run.origin.trigger_key if run.origin else None
     return key.workflow if key else ""
@@ -170,7 +167,7 @@ def _get_owner(node: Node, run: Run) -> PeerId:
 
 def _get_run(node: Node, run_id: str) -> Run:
     run = node.runs.get(RunId(run_id))
-    if run is None or not _is_command(run):
+    if run is None or not is_command(run):
         raise NotFound(
             f"{run_id} is not a run of `coterie exec`", "for other runs, use `coterie watch` or `coterie rerun`"
         )
@@ -184,7 +181,7 @@ def _get_time_ms(run: Run) -> int:
 def _find_newest(node: Node) -> Run | None:
     """A command that the user has just typed must not give way to a schedule, which starts at any time."""
     own = [
-        run for run in node.runs.all if _is_command(run) and not run.invalidation and _get_owner(node, run) == node.me
+        run for run in node.runs.all if is_command(run) and not run.invalidation and _get_owner(node, run) == node.me
     ]
     typed = [run for run in own if not _get_schedule(run)]
     return max(typed or own, key=_get_time_ms, default=None)

@@ -4,6 +4,7 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from coterie.formats.generated_steps import COMMAND_DIRECTORY, COMMAND_JOB
 from coterie_protocols.errors import UserError
 
 VERSION: Final = 2
@@ -12,7 +13,7 @@ _KEYS_SINCE_VERSION_2: Final = (
     *("state", "has_stdin", "has_rows", "has_requirements", "aliases"),
     *("has_changes", "has_repository", "secrets", "can_add"),
 )
-STEP: Final = "command"
+STEP: Final = COMMAND_JOB
 """The ID of the only job, or of the map."""
 INVOCATION_VARIABLE: Final = "COTERIE_EXEC"
 SEED_ARTIFACT: Final = "command.seed"
@@ -85,4 +86,4 @@ def name_inputs(batch: str) -> str:
 
 
 def name_workflow_file(name: str) -> str:
-    return f"exec/{name or '_'}.yml"
+    return f"{COMMAND_DIRECTORY}{name or '_'}.yml"

@@ -1,6 +1,7 @@
 """One use of `coterie exec` or `coterie output`: it starts, schedules, resumes or reads a run."""
 
 import os
+import sys
 import threading
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
@@ -10,8 +11,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, Final
 
-from coterie.cli.render.formatting import format_local_time
-from coterie.cli.render.output import print_for_scripts, print_json, print_message, print_success
+from coterie.cli.render.formatting import format_duration, format_local_time, seconds_between
+from coterie.cli.render.output import print_for_scripts, print_json, print_message, print_success, show_status
+from coterie.cli.render.status_line import STATUS_LINE
 from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import OptionalRoute, RequestRejected
@@ -22,7 +24,14 @@ from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.features.exec.options import Options
 from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output, format_resume
 from coterie.features.exec.records import Destination, read_record, write_record
-from coterie.features.exec.watching import RunUnfinished, is_stopping, wait_for_run, wait_until_stopped
+from coterie.features.exec.watching import (
+    STARTING,
+    RunUnfinished,
+    is_stopping,
+    name_machine,
+    wait_for_run,
+    wait_until_stopped,
+)
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
@@ -72,7 +81,9 @@ class Session:
                 self.delivery.failed_file.write_bytes(b"")
             return 1 if self.detach or options.cron else 0
         with _hold_project(self.delivery.change_target):
+            show_status("packing and sending the files")
             request = submission.upload()
+            STATUS_LINE.clear()
         if options.cron:
             return self._register(str(options.name), request)
         if done is not None and done.record.attended_run:
@@ -258,6 +269,7 @@ class Session:
         """Wait for a run, which Ctrl-C cancels, and deliver it."""
         try:
             print_message(f"waiting for run {run_id[:RUN_CHARS_SHOWN]}")
+            show_status(STARTING)
             run = wait()
         except KeyboardInterrupt:
             self.client.cancel(run_id, "it was interrupted")
@@ -270,7 +282,15 @@ class Session:
         except UserError as error:
             error.hint = f"the run continues; for its output: {format_output(run_id)} --follow"
             raise
-        return deliver(run)
+        code = deliver(run)
+        if not code and not _has_queue(run) and not run.get("maps") and sys.stderr.isatty():
+            self._print_place(run)
+        return code
+
+    def _print_place(self, run: "RunDocument") -> None:
+        """This is only for a terminal, because a program expects the standard error of one command to be its own."""
+        duration = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
+        print_success(f"done on {name_machine(self.client, run['jobs'][0]['peer'] or '')} in {duration}")
 
 
 def _hold_project(target: "ChangeTarget | None") -> AbstractContextManager[None]:

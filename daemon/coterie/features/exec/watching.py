@@ -6,8 +6,11 @@ import threading
 import time
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from coterie.cli.render.formatting import map_peer_names, shorten_peer_id
+from coterie.cli.render.lists import format_activity, format_wait
 from coterie.cli.render.log_blocks import split_lines
-from coterie.cli.render.output import get_terminal_width, print_message, supports_color
+from coterie.cli.render.output import print_message, show_status, supports_color
+from coterie.cli.render.status_line import STATUS_LINE
 from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.client.calls.client import Client
@@ -23,7 +26,8 @@ from coterie_protocols.errors import TryLater, UserError
 if TYPE_CHECKING:
     from coterie.formats.documents import MapDocument, RunDocument
 
-BAR_CHARS: Final = 24
+BAR_CHARS: Final = 16
+STARTING: Final = "looking for machines"
 QUIET_S: Final = 3.0
 """How long a run may wait before the reason is shown."""
 LINE_INTERVAL_S: Final = 30.0
@@ -60,6 +64,10 @@ def wait_for_run(client: Client, run: str, shown: ShownOutput) -> "RunDocument":
         display.close()
 
 
+def name_machine(client: Client, peer: str) -> str:
+    return map_peer_names(client.members()).get(peer) or shorten_peer_id(peer)
+
+
 def is_stopping(run: "RunDocument") -> bool:
     """A cancelled run ends at once, but its jobs have yet to save and to store what they have finished."""
     attempts = (attempt for job in run["jobs"] for attempt in job.get("attempts", ()))
@@ -89,19 +97,23 @@ class Display:
         self._attempt = _Attempt(0, "")
         self._reason = ""
         self._busy_at = self._printed_at = time.monotonic()
-        self._has_bar = False
+        self._has_started = False
+        self._start_lock = threading.Lock()
 
     def update(self, run: "RunDocument") -> None:
         self._show_wait(run)
         if maps := run.get("maps"):
             self._show_progress(maps[0])
-        elif run["jobs"][0]["peer"]:
+            return
+        self._show_preparation(run["jobs"][0]["peer"])
+        if run["jobs"][0]["peer"]:
             self._follow_log(run["run"], _Attempt(run["jobs"][0]["attempt"], run["jobs"][0]["peer"]))
             self._follow_output(run)
 
     def _follow_output(self, run: "RunDocument") -> None:
         """A program that reads a pipe or a file could not take back what a later try replaces."""
-        if self._output is None and run["jobs"][0]["status"] == "running" and sys.stdout.isatty():
+        is_clear = self._has_started or not sys.stderr.isatty()
+        if self._output is None and is_clear and run["jobs"][0]["status"] == "running" and sys.stdout.isatty():
             self._output = OutputFollower(self._client, run["run"], self._shown)
             self._output.start()
 
@@ -111,34 +123,40 @@ class Display:
         self.clear()
 
     def _show_wait(self, run: "RunDocument") -> None:
-        jobs = [job for job in run["jobs"] if not job.get("is_spare")]
-        if any(job["status"] == "running" and not job.get("is_dispatcher") for job in jobs):
+        reason = format_wait(run)
+        if not reason:
             self._busy_at = time.monotonic()
-        reasons = (job["reason"] for job in jobs if job["status"] in ("queued", "waiting"))
-        reason = next(filter(None, reasons), "")
-        if reason and reason != self._reason and time.monotonic() > self._busy_at + QUIET_S:
-            self.clear()
+        elif reason != self._reason and time.monotonic() > self._busy_at + QUIET_S:
             print_message(f"not started yet: {reason}")
             self._reason = reason
 
     def _show_progress(self, progress: "MapDocument") -> None:
         if not progress["total"]:
+            show_status(STARTING)
             return
-        if width := get_terminal_width(sys.stderr):
-            filled = min(BAR_CHARS, BAR_CHARS * (progress["done"] + progress["failed"]) // progress["total"])
-            line = f"[{'#' * filled:-<{BAR_CHARS}}] {progress['summary']}"
-            sys.stderr.write(f"\r{line[: width - 1]}\x1b[K\r")
-            sys.stderr.flush()
-            self._has_bar = True
-        elif time.monotonic() > self._printed_at + LINE_INTERVAL_S:
-            print_message(progress["summary"])
+        filled = min(BAR_CHARS, BAR_CHARS * (progress["done"] + progress["failed"]) // progress["total"])
+        text = ", ".join(filter(None, (progress["summary"], format_activity(progress))))
+        is_shown = show_status(f"[{'#' * filled:-<{BAR_CHARS}}] {text}")
+        if not is_shown and time.monotonic() > self._printed_at + LINE_INTERVAL_S:
+            print_message(text)
             self._printed_at = time.monotonic()
 
+    def _show_preparation(self, peer: str | None) -> None:
+        """The line must be gone before the command writes anything, so it ends with the first line of its log."""
+        if self._has_started or not sys.stderr.isatty():
+            return
+        text = f"preparing {name_machine(self._client, peer)}" if peer else STARTING
+        with self._start_lock:
+            if not self._has_started:
+                show_status(text)
+
+    def _note_start(self) -> None:
+        with self._start_lock:
+            self._has_started = True
+            self.clear()
+
     def clear(self) -> None:
-        if self._has_bar:
-            sys.stderr.write("\r\x1b[K")
-            sys.stderr.flush()
-            self._has_bar = False
+        STATUS_LINE.clear()
 
     def _follow_log(self, run: str, attempt: _Attempt) -> None:
         """Each attempt has a thread, because the log of a lost machine may never end."""
@@ -158,11 +176,13 @@ class Display:
                     return
                 if text in (FIRST_LINE, LAST_LINE):
                     is_command = text == FIRST_LINE
+                    self._note_start()
                 elif (is_command or text.startswith((_WARNING, *_NOTICES))) and not _SAVE.match(text):
                     shown = strip_control_sequences(text.removeprefix(_WARNING), supports_color(sys.stderr))
+                    self.clear()
                     sys.stderr.write(f"{shown}\n")
         except StreamEnded:
-            print_message("the command's log has ended early, because a machine has stopped or is unreachable")
+            print_message("the command's log has ended early, because a machine has stopped or a connection was lost")
         except UserError as error:
             if attempt == self._attempt:
                 print_message(f"cannot show the command's messages: {error.message}")

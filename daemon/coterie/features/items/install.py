@@ -4,17 +4,21 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
+from fastapi import Path as PathParameter
 from starlette.responses import Response
 
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.api.routing import DASHBOARD
 from coterie.api.streams import StreamResponse
 from coterie.cluster.repair.exchange import RepairClient
+from coterie.cluster.runs.commands import is_command
 from coterie.cluster.shared_blobs import parse_user_cid
 from coterie.features.host import FeatureHost, ListResults
 from coterie.features.items.dispatcher.job import DispatcherJobs
+from coterie.features.items.downloads import FailedItemView, ListDownloads
 from coterie.features.items.journal.journal import Cursor
 from coterie.features.items.journal.stored import StoredJournals
 from coterie.features.items.messages import ITEMS_SERVICE
@@ -107,6 +111,21 @@ def _add_routes(host: FeatureHost, reader: ResultReader) -> None:
                 yield chunks
 
         return StreamResponse(download, _BYTES)
+
+    def open_downloads(run: str, job: str) -> ListDownloads:
+        return ListDownloads(reader, _get_list(host.node, run, job), job, host.settings.data_dir)
+
+    @routes.get("/v1/lists/{run}/{job}/output", DASHBOARD, media_type=_BYTES, tags=["exec"])
+    async def download_list_output(run: str, job: str) -> StreamResponse:
+        """Download the standard output of the successful items of an ended list, or a map's results as JSON lines."""
+        downloads = open_downloads(run, job)
+        separator = b"" if is_command(downloads.run) else b"\n"
+        return StreamResponse(partial(downloads.open_output, separator), _BYTES, {"content-disposition": "attachment"})
+
+    @routes.get("/v1/lists/{run}/{job}/failures/{record}", DASHBOARD, tags=["exec"])
+    async def get_failed_item(run: str, job: str, record: Annotated[int, PathParameter(ge=0)]) -> FailedItemView:
+        """Return the output and the errors of a failed item, given the `record` of an example in a map's `errors`."""
+        return await open_downloads(run, job).describe_failure(record)
 
 
 def _find_list(node: Node, run_id: str, job: str) -> Run | None:

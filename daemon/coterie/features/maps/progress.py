@@ -7,7 +7,7 @@ import structlog
 import trio
 from pydantic import AfterValidator, TypeAdapter, ValidationError
 
-from coterie.formats.map_progress import FAILURES_MAX, REPORT_INTERVAL_S, TEXT_CHARS_MAX, BatchProgress
+from coterie.formats.map_progress import FAILURES_MAX, REPORT_INTERVAL_S, TEXT_CHARS_MAX, TIME_MS_MAX, BatchProgress
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.bounded_cache import BoundedCache
@@ -23,6 +23,8 @@ STREAMS_PER_S_MAX: Final = 2.0
 """In a large coterie, this makes reports less frequent."""
 REMEMBERED_BATCHES_MAX: Final = 2048
 COUNT_MAX: Final = 2**31
+PROGRESS_BYTES_MAX: Final = 512 * 1024
+_UNCHECKED: Final = TypeAdapter(BatchProgress)
 
 log = structlog.get_logger(__name__)
 
@@ -30,13 +32,23 @@ log = structlog.get_logger(__name__)
 def _check_bounds(progress: BatchProgress) -> BatchProgress:
     numbers: tuple[int, ...] = (progress.done, progress.failed, progress.restored, progress.total)
     numbers += tuple(item.index for item in progress.failures)
+    numbers += tuple(group.count for group in progress.errors)
+    numbers += tuple(number for share in progress.machines for number in (share.done, share.failed, share.running))
+    numbers += tuple(count for _, count in progress.history)
+    times = [time for share in progress.machines for time in (share.first_ms, share.last_ms)]
+    times += (time for time, _ in progress.history)
+    if not all(0 <= time <= TIME_MS_MAX for time in times) or not all(group.examples for group in progress.errors):
+        raise ValueError("a time is out of range, or an error has no item")
     if not all(0 <= number <= COUNT_MAX for number in numbers) or not 0 <= (progress.output_bytes or 0) < 2**63:
         raise ValueError("a number is out of range")
     failures = (
         replace(item, input=item.input[:TEXT_CHARS_MAX], error=item.error[:TEXT_CHARS_MAX])
         for item in progress.failures[:FAILURES_MAX]
     )
-    return replace(progress, failures=tuple(failures))
+    progress = replace(progress, failures=tuple(failures))
+    if len(_UNCHECKED.dump_json(progress)) > PROGRESS_BYTES_MAX:
+        raise ValueError("it is too long")
+    return progress
 
 
 BoundedProgress = Annotated[BatchProgress, AfterValidator(_check_bounds)]

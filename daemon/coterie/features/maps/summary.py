@@ -9,10 +9,10 @@ from typing import Final
 
 from pydantic import TypeAdapter, ValidationError
 
-from coterie.cluster.views import JobStatus, JobView, MapView, RunView
+from coterie.cluster.views import JobStatus, JobView, MapMachineView, MapView, RunView
 from coterie.features.maps.progress import BoundedProgress
-from coterie.formats.humanize import format_duration
-from coterie.formats.map_progress import BatchProgress
+from coterie.formats.humanize import format_duration, format_rate
+from coterie.formats.map_progress import BatchProgress, MachineShare
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, ITEMS_SUFFIX
 
 FAILURES_SHOWN_MAX: Final = 20
@@ -109,7 +109,27 @@ def _summarize_queue(job: JobView, pilots: Sequence[JobView], report: BatchProgr
         parts=tuple(pilot.id for pilot in pilots),
         troubled_parts=tuple(pilot.id for pilot in pilots if pilot.pauses or (pilot.has_failed and pilot.reason)),
         output_bytes=report.output_bytes,
+        dispatcher=job.id,
+        problem=_find_problem(job),
+        errors=report.errors,
+        machines=tuple(_describe_machine(share, is_running=job.status == "running") for share in report.machines),
+        history=report.history,
     )
+
+
+def _find_problem(dispatcher: JobView) -> str:
+    if "progress" in dispatcher.outputs:
+        return dispatcher.outputs.get("problem", "")
+    return dispatcher.reason if dispatcher.status in ("failure", "cancelled") else ""
+
+
+def _describe_machine(share: MachineShare, *, is_running: bool) -> MapMachineView:
+    """The last report of a list that was cancelled can still have items in progress."""
+    took_s = (share.last_ms - share.first_ms) / 1000
+    rate = (share.done + share.failed) / took_s if took_s > 0 else None
+    if not is_running:
+        share = replace(share, activity="absent", running=0)
+    return MapMachineView(share.name, share.activity, share.done, share.failed, share.running, rate)
 
 
 def _add_workflow_jobs(queue: MapView, gatherer: JobView, lister: JobView, dispatcher: JobView) -> MapView:
@@ -175,7 +195,7 @@ def _to_seconds(time: str) -> float:
 def _format_summary(total: int, done: int, failed: int, rate: float | None, remaining_s: float | None) -> str:
     parts = [f"{done:,} of {total:,} done", f"{failed:,} failed"]
     if rate:
-        parts.append(f"{rate:,.1f}/s" if rate >= 0.1 else f"{3600 * rate:.1f}/h")
+        parts.append(format_rate(rate))
     if remaining_s:
         parts.append(f"{format_duration(remaining_s)} left")
     return ", ".join(parts)

@@ -1,5 +1,6 @@
 """`coterie state`: save a job's progress, and manage the states that pass from run to run."""
 
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -14,6 +15,7 @@ from coterie.cli.options import (
     reject_empty,
     single_option,
 )
+from coterie.cli.render.formatting import format_age
 from coterie.cli.render.output import print_json, print_message, print_table
 from coterie.features.state.request import request_save
 from coterie.formats.humanize import format_binary_size
@@ -93,7 +95,7 @@ def list_states(socket: Path | None, as_json: bool) -> None:
 
 
 def _list_rows(item: "NamedStateDocument") -> list[list[str]]:
-    scope = "submitted runs"
+    scope = "shared"
     if item["repository"]:
         scope = f"{item['repository']} {item['ref'].removeprefix('refs/heads/')}"
     elif item["machine"]:
@@ -103,7 +105,7 @@ def _list_rows(item: "NamedStateDocument") -> list[list[str]]:
             item["name"],
             scope,
             str(version["number"]),
-            version["saved_at"],
+            format_age(version["saved_at"]) if sys.stdout.isatty() else version["saved_at"],
             version["run"][:RUN_CHARS_SHOWN] or "upload",
             format_binary_size(version["size_bytes"]),
             ", ".join(version["holders"]) or "none reachable",

@@ -59,6 +59,8 @@ class Row(NamedTuple):
     """The items that it adds. The dispatcher keeps only the new ones."""
     stdout_copy: str = ""
     """Can repeat a short standard output that is in an archive, for readers that do not need the files."""
+    stderr_tail: str = ""
+    """If it has failed, its last lines of standard error."""
 
     # The dispatcher adds the rest.
     machine: str = ""
@@ -97,7 +99,7 @@ class Row(NamedTuple):
 
 
 _ROW_TYPES: Final = (
-    *(int, str, int, str, int, int, int, list, list, int, bool, str, list, str),
+    *(int, str, int, str, int, int, int, list, list, int, bool, str, list, str, str),
     *(str, int, int, bool, bool, int, bool, bool, int, str),
 )
 _ENTRY_TYPES: Final = (str, int, int, int)

@@ -7,7 +7,7 @@ import { Command, ErrorMessage, html, render, useEffect, useRef, useState } from
 
 // Pages are loaded lazily and receive their pattern's named groups as props. A page without a name sets its own title.
 const PAGES = [
-  { pattern: /^\/$/, name: "Repositories", load: () => import("./home.js"), prefetchPaths: ["/v1/home", "/v1/home/approvals"] },
+  { pattern: /^\/$/, name: "Home", load: () => import("./home.js"), prefetchPaths: ["/v1/home", "/v1/home/approvals"] },
   { pattern: /^\/repositories\/(?<repository>.+)$/, name: "Repository", parentTab: "/", load: () => import("./repository.js") },
   { pattern: /^\/now$/, name: "Now", load: () => import("./now.js"), prefetchPaths: ["/v1/now"] },
   { pattern: /^\/runs$/, name: "Runs", load: () => import("./runs.js") },

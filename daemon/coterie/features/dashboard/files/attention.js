@@ -1,17 +1,18 @@
-// What needs the viewer: outages, approvals, failing pull requests and broken default branches.
+// What needs the viewer: outages, approvals, failing schedules, failing pull requests and broken default branches.
 
 import { Approval } from "./actions.js";
 import { useLiveQuery } from "./api.js";
 import {
   ErrorMessage, Failure, RelativeTime, RunKind, ShowMore, StatusIcon, buildJobPath, getDuplicateKeyError, getJobName, html, shortenRepository, useRef, useState,
 } from "./components.js";
+import { Schedule, getLastStatus } from "./commands.js";
 import { Changes, usePendingDeployments } from "./deployments.js";
 import { Run } from "./parts.js";
 import { IS_REMOTE } from "./router.js";
 
 const SHOWN_AT_FIRST = matchMedia("(width < 48rem)").matches ? 2 : 3;
 
-export function Attention({ home }) {
+export function Attention({ home, schedules }) {
   const { data, error } = useLiveQuery("/v1/home/approvals");
   const rows = (data?.approvals ?? []).map((item) => ({ ...item, key: `${item.run.run} ${item.job}` }));
   const order = useRef([]); // a new approval goes last, so that it displaces none that the viewer is reading
@@ -21,12 +22,14 @@ export function Attention({ home }) {
   const pullRequest = (row) => html`<${Failed} key=${row.run} row=${row} name="#${row.pull_request} ${row.title}"
     detail=${[shortenRepository(row.repository), IS_REMOTE ? "" : row.actor].filter(Boolean).join(" · ")} />`;
   const branch = (row) => html`<${Failed} key=${row.run} row=${row} name=${shortenRepository(row.repository)} detail=${row.title || row.workflow} />`;
+  const failing = schedules.filter((schedule) => getLastStatus(schedule) === "failure");
   return html`<div class="attention">
     ${IS_REMOTE ? null : html`<${Outages} />`}
     <${ErrorMessage} error=${error} />
     <${List} kind="asks" title="Waiting for your approval" total=${approvals.length}
       items=${approvals.map((item) => html`<${Request} key=${item.key} item=${item} />`)} />
     <div class="columns">
+      <${List} title="Failing schedules" total=${failing.length} items=${failing.map((item) => html`<${Schedule} key=${item.name} schedule=${item} />`)} />
       <${List} title=${IS_REMOTE ? "Your failing pull requests" : "Failing pull requests"} total=${home.failing_pull_requests_total}
         items=${home.failing_pull_requests.map(pullRequest)} rest="/runs?status=failure&event=pull_request" />
       <${List} title="Broken default branches" total=${home.broken_branches_total} items=${home.broken_branches.map(branch)} rest="/?filter=failure" />

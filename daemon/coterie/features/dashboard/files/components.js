@@ -85,7 +85,8 @@ export function getDuplicateKeyError(status) {
 }
 
 /** The job, step and line at which a run failed. `failure` comes from a row of the run list. */
-export function Failure({ run, failure }) {
+export function Failure({ run, failure, hidesJob = false }) {
+  if (hidesJob) return html`<div class="failure"><p class="message">${failure.message}</p></div>`;
   const { job, job_name: name, step, message, file, line, log_line: logLine } = failure;
   const position = file ? `${file}${line ? `:${line}` : ""}` : "";
   return html`<div class="failure">
@@ -206,9 +207,12 @@ export const getJobName = (id) => id.replace(/ \(\.\.\.\)$/, "");
 /** Return the name of a row's run, such as "CI #42". The number is unknown while no reachable machine has the run's plan. */
 export const getRunName = ({ workflow, run_number: number }) => (number ? `${workflow} #${number}` : workflow);
 
+export const isCommandOrMap = (row) => Boolean(row.is_command || row.items);
+
 /** A label for a row whose run is not an ordinary result of its commit. */
 export function RunKind({ row }) {
-  const kind = row.is_debug ? "debug run" : row.is_shadow ? "shadow run" : row.is_trial ? "trial run" : row.is_rollback ? "rollback" : "";
+  const isTrial = row.is_trial && !isCommandOrMap(row);
+  const kind = row.is_debug ? "debug run" : row.is_shadow ? "shadow run" : isTrial ? "trial run" : row.is_rollback ? "rollback" : "";
   return kind ? html` <span class="own-label">${kind}</span>` : null;
 }
 

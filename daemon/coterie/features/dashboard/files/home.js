@@ -1,7 +1,8 @@
-// The home page: what needs the viewer, and one row for each repository. The filter is stored in the URL.
+// The home page: what needs the viewer, commands and schedules, and one row for each repository. The filter is stored in the URL.
 
 import { useLiveQuery } from "./api.js";
 import { Attention } from "./attention.js";
+import { Commands, useSchedules } from "./commands.js";
 import {
   EmptyState, ErrorMessage, Provisional, RelativeTime, Status, StatusIcon, TableHead, buildJobPath, formatCount, formatDuration, html,
   shortenRepository, useEffect, useRef, useState,
@@ -15,6 +16,7 @@ const COLUMNS = ["Repository", "Default branch", "Recent results", "Typical dura
 
 export function Page({ query }) {
   const { data, error } = useLiveQuery("/v1/home");
+  const schedules = useSchedules();
   const filter = query.get("filter") ?? "";
   if (!data) return html`<${ErrorMessage} error=${error} />`;
   const words = filter.toLowerCase().split(/\s+/);
@@ -24,7 +26,8 @@ export function Page({ query }) {
     .filter(({ name, status }) => words.every((word) => name.toLowerCase().includes(word) || (word.length > 2 && status?.startsWith(word))));
   return html`<h1 class="unseen">Home</h1>
     <${ErrorMessage} error=${error} />
-    <${Attention} home=${data} />
+    <${Attention} home=${data} schedules=${schedules} />
+    <${Commands} commands=${data.commands} schedules=${schedules} isOnlyContent=${!IS_REMOTE && !data.repositories.length} />
     <div class="head">
       <h2 id="repositories">Repositories <span class="number" role="status">${filter ? `${rows.length} of ` : ""}${data.repositories.length}</span></h2>
       ${data.repositories.length ? html`<${Filter} text=${filter} first=${rows[0]} />` : null}
@@ -53,7 +56,7 @@ function NoRepositories({ isFiltered }) {
   if (isFiltered) return html`<${EmptyState}>No repository matches the filter. <a href="/">Show all</a><//>`;
   if (IS_REMOTE) return html`<${EmptyState}>You can read none of the repositories that run here.<//>`;
   return html`<${EmptyState} command="coterie repository add">
-    No repositories yet. For other work, see the <a href="/now">current activity</a>. To run a repository's workflows on every push, run this in a clone:<//>`;
+    To run a repository's workflows on every push, run this in a clone:<//>`;
 }
 
 function Table({ rows }) {

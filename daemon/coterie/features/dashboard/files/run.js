@@ -3,7 +3,7 @@
 import { withSession, useLiveQuery } from "./api.js";
 import { IS_REMOTE, LINK, useLocation, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Duration, ErrorMessage, Provisional, RunKind, Status, formatCount, html, buildJobPath, getRunName, getRunStatus, shortenRunId, formatSize, mayCancel, useEffect, useMaySubmit, useMemo, usePeerNames,
+  RelativeTime, Button, Command, Duration, ErrorMessage, Provisional, RunKind, Status, formatCount, html, buildJobPath, getRunName, getRunStatus, shortenRunId, formatSize, mayCancel, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
 import { Breakage, Commit, ForgeLink, Request } from "./context.js";
 import { PendingDeployments } from "./deployments.js";
@@ -15,7 +15,7 @@ import { findJob, getFullName } from "./run/jobnames.js";
 import { JobTable } from "./run/jobtable.js";
 import { JobPage } from "./run/job.js";
 import { countByStatus } from "./run/layout.js";
-import { Maps, findMergedJobs, mergeMapJobs } from "./run/maps.js";
+import { List, Maps, Parts, findList, findMergedJobs, mergeMapJobs } from "./run/maps.js";
 import { useSteps } from "./run/steps.js";
 import { Summaries } from "./run/summaries.js";
 import { Tests } from "./run/tests.js";
@@ -43,9 +43,36 @@ export function RunPage({ run: id, job: jobId }) {
   const mayExist = !run.ended_at || run.jobs.some((other) => other.job === jobId); // a job that is yet to be planned, or a matrix
   if (jobId && !job && !mayExist) return isLoaded ? html`<${JobNotFound} run=${run} job=${jobId} />` : null;
   return html`<div class="run-page">
-    ${job ? html`<${JobPage} ...${pageProps} job=${job} />` : html`<${Overview} ...${pageProps} tests=${tests} />`}
+    ${job ? html`<${JobPage} ...${pageProps} job=${job} />` : html`<${hasInternalJobs(run) ? CommandOverview : Overview} ...${pageProps} tests=${tests} />`}
     ${error ? html`<${ErrorMessage} error=${error} />` : null}
   </div>`;
+}
+
+/** Whether the run is a list or one command, whose user has never written its jobs. */
+const hasInternalJobs = (run) => Boolean(findList(run) || (run.is_command && !run.maps.length));
+
+function CommandOverview({ run, row, getPeerName, steps, localPeer }) {
+  const map = findList(run);
+  const isWorking = map?.machines.some(({ activity }) => activity !== "absent");
+  const hasStarted = map ? map.total !== null : true;
+  return html`
+    <${RunHeader} run=${run} row=${row} getPeerName=${getPeerName} />
+    ${map ? html`<${List} run=${run} map=${map} />` : html`<${CommandLinks} run=${run} getPeerName=${getPeerName} />`}
+    ${map && hasStarted ? null : html`<${Failures} run=${run} failed=${run.jobs.filter((job) => job.has_failed)} steps=${steps} />`}
+    ${run.ended_at || isWorking ? null : html`<${Waiting} run=${run} row=${row} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+    <section><details open=${useLocation().query.has("view")}>
+      <summary>Internal jobs and artifacts</summary>
+      <${Jobs} run=${run} steps=${steps} getPeerName=${getPeerName} />
+      ${map ? html`<${Parts} run=${run} map=${map} />` : null}
+      <${Artifacts} run=${run} />
+    </details></section>`;
+}
+
+function CommandLinks({ run, getPeerName }) {
+  const [job] = run.jobs;
+  if (!job.peer) return null;
+  return html`<p>${job.ended_at ? "Ran" : "Running"} on <b>${getPeerName(job.peer)}</b>. <a href=${buildJobPath(run.run, job.id)}>Show its log</a></p>
+    ${IS_REMOTE ? null : html`<${Command} text="coterie output ${shortenRunId(run.run)}" />`}`;
 }
 
 function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
@@ -72,7 +99,7 @@ function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
 function RunHeader({ run, row, getPeerName }) {
   const ref = row?.branch || row?.tag;
   const starter = run.person?.login || (!run.rerun_of && row?.actor) || row?.requested_by;
-  const facts = {
+  const source = {
     Repository: row?.repository && html`<${RunFilter} repository=${row.repository} />`,
     Workflow: html`<${RunFilter} workflow=${run.workflow} />`,
     Event: run.is_trial && !run.is_debug && !run.is_shadow ? `${run.event} with uncommitted changes` : run.event,
@@ -80,6 +107,9 @@ function RunHeader({ run, row, getPeerName }) {
     "Pull request": (row?.pull_request || row?.pull_request_url)
       && html`<${ForgeLink} url=${row.pull_request_url}>${row.pull_request ? `#${row.pull_request}` : ""} ${row.head_branch}<//>`,
     Commit: row?.commit && html`<${Commit} sha=${row.head || row.commit} url=${row.commit_url} />`,
+  };
+  const facts = {
+    ...(hasInternalJobs(run) ? {} : source),
     Started: html`<${RelativeTime} at=${run.submitted_at} />${starter ? ` by ${starter}` : ""}`,
     Duration: html`<${Duration} from=${run.submitted_at} to=${run.ended_at} />`,
     Cancelled: run.cancelled_by
@@ -90,7 +120,7 @@ function RunHeader({ run, row, getPeerName }) {
   return html`
     <div class="head">
       <h1>${getRunName(row ?? run)}${row?.title && row.title !== run.workflow ? html` <span class="subject">${row.title}</span>` : null}</h1>
-      <${RunKind} row=${{ ...run, is_rollback: row?.is_rollback }} />
+      <${RunKind} row=${{ ...run, items: row?.items, is_rollback: row?.is_rollback }} />
       <span role="status"><${Status} status=${getRunStatus({ status: run.status, jobs: Object.fromEntries(countByStatus(run.jobs)) })} /><${Provisional} when=${run.finality === "provisional"} /></span>
       <${Actions} run=${run} row=${row} />
     </div>

@@ -4,7 +4,7 @@ import { useLiveQuery } from "./api.js";
 import { IS_REMOTE, navigate, withQuery } from "./router.js";
 import {
   RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Provisional, RunKind, Status, formatCount, html,
-  buildJobPath, getRunName, getRunStatus, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
+  buildJobPath, getRunName, getRunStatus, isCommandOrMap, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
 import { RerunButton, cancel } from "./actions.js";
 
@@ -104,11 +104,12 @@ function Row({ row, maySubmit, showsRepository }) {
     <td><a class="plain" href=${buildJobPath(row.run)}><${Status} status=${getRunStatus(row)} /></a><${Provisional} when=${row.is_provisional} /></td>
     <td class="wide">
       <a href=${buildJobPath(row.run)}><b>${getRunName(row)}</b></a><${RunKind} row=${row} /> ${row.title === row.workflow ? null : row.title}
-      ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
+      ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} hidesJob=${isCommandOrMap(row)} />` : null}
       ${row.cancelled_by && row.status === "success" ? html`<p class="quiet-text">cancelled too late by ${row.cancelled_by} <${RelativeTime} at=${row.cancelled_at} /></p>` : null}
       ${row.obsolete_reason ? html`<p class="quiet-text">${row.obsolete_reason}</p>` : null}
       ${row.why ? html`<p class="quiet-text">${row.why}</p>` : null}
-      ${ACTIVE_STATUSES.includes(row.status) ? html`<p class="quiet-text">${formatProgress(row.shown_jobs ?? row.jobs)}</p>` : null}
+      ${row.items ? html`<p class="quiet-text">${row.items}</p>` : null}
+      ${ACTIVE_STATUSES.includes(row.status) && !isCommandOrMap(row) ? html`<p class="quiet-text">${formatProgress(row.shown_jobs ?? row.jobs)}</p>` : null}
     </td>
     <td class="origin"><${Trigger} row=${row} showsRepository=${showsRepository} /></td>
     <td class="when" data-label="started"><${RelativeTime} at=${row.submitted_at} /></td>
@@ -122,7 +123,7 @@ function Trigger({ row, showsRepository }) {
   return html`${row.repository && showsRepository ? html`<div title=${row.repository}>${shortenRepository(row.repository)}</div>` : null}
     ${ref ? html`<span class="ref">${ref}</span> ` : null}
     ${row.commit ? html`<code class="quiet-text">${(row.head || row.commit).slice(0, 7)}</code> ` : null}
-    <span class="quiet-text">${row.run_attempt > 1 ? `attempt ${row.run_attempt} by ${row.requested_by}` : `${row.event} by ${row.person || row.actor || row.submitter}`}</span>`;
+    <span class="quiet-text">${row.run_attempt > 1 ? `attempt ${row.run_attempt} by ${row.requested_by}` : `${isCommandOrMap(row) ? "started" : row.event} by ${row.person || row.actor || row.submitter}`}</span>`;
 }
 
 /** Format job progress, such as "2 of 5 jobs done, 1 running". */

@@ -19,22 +19,24 @@ export function Page() {
           <${TableHead} names=${["Workflow", "Triggers", "Next run", "Last run", null]} />
           <tbody>${data.registrations.map((workflow) => html`<${Row} key=${workflow.name} workflow=${workflow} maySubmit=${maySubmit} />`)}</tbody>
         </table>`
-      : IS_REMOTE ? html`<${EmptyState}>You have no workflows to start.<//>` : html`<${EmptyState} command="coterie workflow register .github/workflows/nightly.yml">
-          No workflows are registered. Register one with a schedule or event triggers:<//>`}`;
+      : IS_REMOTE ? html`<${EmptyState}>You have no workflows to start.<//>` : html`<${EmptyState} command="coterie exec --name nightly --cron '0 3 * * *' -- ./scrape.sh">
+          Nothing is scheduled. Use <code>coterie workflow register</code> for a workflow, or schedule a command:<//>`}`;
 }
 
 // A repository's workflow is registered as REPOSITORY:PATH. Any other has the name that its user gave it.
 const OF_REPOSITORY = /^(.+):\.\w+\/workflows\/(.+)$/;
 
-function getTitle({ name, title }) {
+export function getTitle({ name, title }) {
   const match = OF_REPOSITORY.exec(name);
   return match ? title || match[2] : name;
 }
 
 const getRepository = ({ name }) => shortenRepository(OF_REPOSITORY.exec(name)?.[1] ?? "");
 
+export const getNextTime = ({ schedules }) => schedules.map((schedule) => schedule.next_at).filter(Boolean).sort()[0];
+
 function Row({ workflow, maySubmit }) {
-  const next = workflow.schedules.map((schedule) => schedule.next_at).filter(Boolean).sort()[0];
+  const next = getNextTime(workflow);
   const events = workflow.events.filter((event) => event !== "schedule" && event !== MANUAL_EVENT);
   return html`<tr>
     <td class="wide" title=${workflow.name}><b>${getTitle(workflow)}</b> <span class="quiet-text">${getRepository(workflow)}</span></td>

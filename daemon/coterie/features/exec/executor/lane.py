@@ -16,14 +16,16 @@ from coterie.engine.queue.results import Results
 from coterie.features.exec.executor.requests import Requests, Retry
 from coterie.features.exec.executor.trees import Tree, Trees, decompress
 from coterie.features.exec.job.capture import FileCapture
-from coterie.features.exec.job.error_lines import write_log
+from coterie.features.exec.job.error_lines import ErrorLines, write_log
 from coterie.features.exec.job.launcher import KILLED, Exit, Launcher, Surroundings
 from coterie.features.exec.placeholders import Template
 from coterie.features.items.ledger.leases import Step
 from coterie.formats.file_archive import escape_name
+from coterie.formats.item_logs import format_failure, format_heading, format_label
 from coterie.formats.lists.executor_frames import GIVE_BACK_S, LEASE_BYTES_MAX, FromExecutor
 from coterie.formats.lists.plan import Item
 from coterie.formats.lists.records import Row
+from coterie.formats.lists.tallies import number_item
 from coterie_protocols.errors import UserError
 
 NOTED_PAUSE_S_MIN: Final = 60.0
@@ -166,7 +168,9 @@ class Lane:
         offset = stdout.seek(0, os.SEEK_END)
         started_ms = time.time_ns() // 1_000_000
         started_at = time.monotonic()
-        ended = self._start(tree, lease, attempt, item, offset)
+        number = number_item(position, item.shift, is_map=False)
+        errors = ErrorLines(format_label(number), format_heading(number, item.text))
+        ended = self._start(tree, lease, attempt, item, errors)
         if self._launcher.is_stopping:  # an interrupted command can exit with 0
             raise PilotGone
         if self._shared.trees.has_try_strayed():  # nothing tells which of those that were running
@@ -188,10 +192,11 @@ class Lane:
         lease.is_over |= bool(retry.pause_s)
         lease.returned_bytes += sum(map(len, added))
         if error:
-            write_log(f"Failed: {item.text}: {error}")
+            errors.write_heading()
+            write_log(format_failure(number, error))
         duration_ms = round(1000 * (time.monotonic() - started_at))
         row = Row(position, item.text, ended.code, error, started_ms, duration_ms, stdout.tell() - offset)
-        row = row._replace(added=() if error else added)
+        row = row._replace(stderr_tail="\n".join(errors.tail)) if error else row._replace(added=added)
         self._return(tree, lease, row, offset, retry, is_result=attempt["is_last"] or retry.is_final or not error)
         is_spent = time.monotonic() > lease.started_at + GIVE_BACK_S or lease.returned_bytes > LEASE_BYTES_MAX
         lease.is_over |= is_spent
@@ -209,7 +214,7 @@ class Lane:
             )
         return retry if has_failed else Retry()
 
-    def _start(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, offset: int) -> Exit:
+    def _start(self, tree: Tree, lease: _Lease, attempt: dict[str, Any], item: Item, errors: ErrorLines) -> Exit:
         position = attempt["position"]
         if self._launcher.is_stopping:
             raise PilotGone
@@ -236,8 +241,8 @@ class Lane:
 
         filled = self._shared.template.fill(item.text, position + item.shift)
         tree.create_parents(filled.varying)
-        surroundings = Surroundings(tree.top, find_excess, self._requests.variables)
-        capture = FileCapture(self._results.stdout, offset)
+        surroundings = Surroundings(tree.top, find_excess, self._requests.variables, errors)
+        capture = FileCapture(self._results.stdout, self._results.stdout.tell())
         return self._launcher.run(filled.arguments, capture, self._locate_stdin(position), surroundings)
 
     def _describe_error(self, ended: Exit) -> str:

@@ -13,8 +13,10 @@ from coterie.engine.queue.thread_limits import limit_threads
 from coterie.features.exec.executor.lane import Lane, Shared
 from coterie.features.exec.executor.trees import Trees
 from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import Launcher
 from coterie.features.exec.placeholders import ItemKind, Template
+from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
 from coterie_protocols.errors import UserError
 
@@ -71,6 +73,7 @@ def _raise_gone(*_: object) -> None:
 
 
 def _set_up(launcher: Launcher, trees: Trees, control: Connection) -> bool:
+    write_log(FIRST_LINE)
     try:
         trees.prepare_set_up()
         launcher.set_up()
@@ -78,5 +81,7 @@ def _set_up(launcher: Launcher, trees: Trees, control: Connection) -> bool:
     except (UserError, OSError) as error:
         control.send(FromExecutor.UNABLE, reason=str(error))
         return False
+    finally:
+        write_log(LAST_LINE)
     control.send(FromExecutor.READY)
     return True

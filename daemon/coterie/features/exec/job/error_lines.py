@@ -3,10 +3,13 @@
 import os
 import sys
 import threading
+from collections import deque
 from typing import IO, Final
 
 LINE_BYTES_MAX: Final = 64 * 1024
 """A longer line waits for its end on disk. It is not the reason of a failure, because a part could not be masked."""
+TAIL_LINES_MAX: Final = 10
+TAIL_LINE_BYTES_MAX: Final = 400
 _log_lock: Final = threading.Lock()
 
 
@@ -17,12 +20,28 @@ def write_log(line: str) -> None:
 
 
 class ErrorLines:
-    """Logs only whole lines, of any length. A line break, or another item's text, could otherwise split a secret."""
+    """Logs only whole lines, of any length. A line break, or another item's text, could otherwise split a secret.
 
-    def __init__(self) -> None:
+    Each line begins with the `label`. The `heading` precedes the first, so that a silent item adds nothing to the log.
+    """
+
+    def __init__(self, label: str = "", heading: str = "") -> None:
+        self._label = label
+        self._heading = heading
         self._open_line: IO[bytes] | None = None
         self.last = ""
         """The last line that is not blank."""
+        self.tail = deque[str](maxlen=TAIL_LINES_MAX)
+
+    def write_heading(self) -> None:
+        if self._heading:
+            write_log(self._heading)
+            self._heading = ""
+
+    def write_message(self, text: str) -> None:
+        """Log what has happened to one command. For an item, the line about its failure says that."""
+        if not self._label:
+            write_log(text)
 
     def copy(self, pipe: int, size: int) -> int:
         """See `Capture.copy`."""
@@ -40,13 +59,15 @@ class ErrorLines:
     def end_line(self) -> None:
         if self._open_line is None:
             return
+        self.write_heading()
         with self._open_line as line, _log_lock:
-            if line.tell() > LINE_BYTES_MAX:
-                self.last = ""
-            else:
-                line.seek(0)
-                self.last = line.read().strip().decode(errors="replace") or self.last
+            size = line.tell()
             line.seek(0)
+            text = line.read(LINE_BYTES_MAX).decode(errors="replace")
+            self.last = "" if size > LINE_BYTES_MAX else text.strip() or self.last
+            self.tail.append(text if size <= TAIL_LINE_BYTES_MAX else f"(a line of {size:,} bytes is only in the log)")
+            line.seek(0)
+            sys.stdout.buffer.write(self._label.encode())
             while chunk := line.read(LINE_BYTES_MAX):
                 sys.stdout.buffer.write(chunk)
             sys.stdout.buffer.write(b"\n")

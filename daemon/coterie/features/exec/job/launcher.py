@@ -55,6 +55,7 @@ class Surroundings(NamedTuple):
     find_excess: Callable[[int], str] = lambda _: ""
     """Takes the leader of the try's session, and returns why to kill it."""
     variables: Mapping[str, str] = {}
+    errors: ErrorLines | None = None
 
 
 _PLAIN: Final = Surroundings()
@@ -113,18 +114,19 @@ class Launcher:
         stdin: Path = Path(os.devnull),
         surroundings: Surroundings = _PLAIN,
     ) -> Exit:
+        errors = surroundings.errors or ErrorLines()
         read_end, write_end = capture.begin_try()
         try:
             try:
                 process = self._start(arguments, stdin, write_end, surroundings)
             except OSError as error:
                 capture.end_try(is_clean=True)
-                return _report_start_failure(arguments[0], error)
+                return _report_start_failure(arguments[0], error, errors)
             finally:
                 os.close(write_end)
             with process:
                 try:
-                    ended = self._supervise(process, read_end, capture, surroundings.find_excess)
+                    ended = self._supervise(process, read_end, capture, errors, surroundings.find_excess)
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
             # A process that outlives the command could write while its files are packed, or into those of the next try.
@@ -156,10 +158,14 @@ class Launcher:
             )
 
     def _supervise(
-        self, process: "subprocess.Popen[bytes]", stdout: int, capture: Capture, find_excess: Callable[[int], str]
+        self,
+        process: "subprocess.Popen[bytes]",
+        stdout: int,
+        capture: Capture,
+        errors: ErrorLines,
+        find_excess: Callable[[int], str],
     ) -> Exit:
         assert process.stderr is not None
-        errors = ErrorLines()
         pipes: dict[int, Copy] = {stdout: capture.copy, process.stderr.fileno(): errors.copy}
         excess = ""
 
@@ -182,10 +188,10 @@ class Launcher:
             problem = f"timed out after {self.invocation.timeout_s:g} s"
             if not is_in_time:
                 problem += ", and was killed because it did not exit after SIGTERM"
-            write_log(problem)
+            errors.write_message(problem)
             return Exit(TIMED_OUT, problem)
         if has_exited and process.returncode < 0:
-            write_log(ended.cause)
+            errors.write_message(ended.cause)
         return ended._replace(has_left_writer=stdout in command.open_pipes)
 
 
@@ -208,10 +214,10 @@ def _describe_exit(returncode: int, last_line: str) -> Exit:
     return Exit(SIGNAL_BASE - returncode, f"killed by {name}", is_own_code=True)
 
 
-def _report_start_failure(program: str, error: OSError) -> Exit:
+def _report_start_failure(program: str, error: OSError, errors: ErrorLines) -> Exit:
     problem = f"cannot run {program}: {error.strerror}"
     if " " in program:
         problem += "; do not quote the whole command, or pass it to `sh -c`"
-    write_log(problem)
+    errors.write_message(problem)
     code = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE
     return Exit(code, problem, is_machines_fault=error.errno in (errno.ENOENT, errno.EACCES, errno.ENOEXEC))

@@ -28,7 +28,7 @@ from coterie.formats.lists.records import Record, Row
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import RunDocument
+    from coterie.formats.documents import MapDocument, RunDocument
 
 
 class ListDelivery:
@@ -170,14 +170,22 @@ class ListDelivery:
         unfinished = self._reader.total - (order.passed_count if order else 0)
         if order is None or not order.replaced:
             has_all_files &= self._deliver_changes()
-        self._failures.print(run, unfinished)
+        self._failures.print_details(run)
         self._reader.require_unchanged(f"discard this output, and read it again: {format_output(self._run)}")
         if run["status"] == "success" and (unfinished or order is None):
             raise UserError("the run's output is incomplete", f"run it again: coterie rerun {self._run}")
-        if run["status"] != "success" or not has_all_files:
-            return 1
-        self._stdout.raise_if_closed()
-        return 0
+        is_success = run["status"] == "success" and has_all_files
+        if is_success:
+            self._stdout.raise_if_closed()
+        self._failures.print_conclusion(run, self._count_items(run, unfinished), is_delivered=has_all_files)
+        return 0 if is_success else 1
+
+    def _count_items(self, run: "RunDocument", unfinished: int) -> "MapDocument":
+        """Count what was delivered, because the last report of a cancelled list can be behind."""
+        progress = run["maps"][0]
+        total = self._reader.total or progress["total"] or 0
+        done = self._reader.total - unfinished - self._failures.count
+        return {**progress, "total": total, "done": done, "failed": self._failures.count}
 
     def report_files(self, run: "RunDocument") -> bool:
         self._files.close()

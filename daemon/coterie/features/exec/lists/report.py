@@ -1,19 +1,22 @@
 """Says which items of a list have failed, and what to do next."""
 
+import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from coterie.cli.render.output import print_message
+from coterie.cli.render.lists import format_errors, format_result
+from coterie.cli.render.output import colorize, print_message, print_success
 from coterie.features.exec.outcome import format_output, format_resume
-from coterie.features.exec.shortened_lists import LISTED_MAX, print_some
+from coterie.features.exec.shortened_lists import print_some
 from coterie.formats.file_archive import escape_name
-from coterie.formats.humanize import format_count, truncate_to_line
+from coterie.formats.humanize import truncate_to_line
 from coterie.formats.lists.records import Row
-from coterie.formats.map_progress import TEXT_CHARS_MAX
+from coterie.formats.lists.tallies import count_failure, select_commonest
+from coterie.formats.map_progress import TEXT_CHARS_MAX, ErrorGroup, NamedItem
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import RunDocument
+    from coterie.formats.documents import MapDocument, RunDocument
 
 QUOTED_ITEMS_MAX: Final = 5
 QUOTED_LINES_MAX: Final = 10
@@ -24,7 +27,7 @@ class FailureReport:
     def __init__(self, run: str) -> None:
         self._run = run
         self._has_failed = bytearray()
-        self._lines: list[str] = []
+        self._errors: dict[str, ErrorGroup] = {}
         self._quotes: list[str] = []
         self._printing_count = 0
         """The failed items that have standard output."""
@@ -39,35 +42,32 @@ class FailureReport:
         self._has_failed[row.position] = 1
         self.count += 1
         item = escape_name(row.item)[:TEXT_CHARS_MAX]
-        if len(self._lines) < LISTED_MAX:
-            self._lines.append(f"failed: {item}: {row.error[:TEXT_CHARS_MAX]} (on {row.machine})")
+        count_failure(self._errors, row, NamedItem(row.number, item))
         if stdout is not None and row.stdout_size:
             self._printing_count += 1
             if self._printing_count <= QUOTED_ITEMS_MAX:
                 lines = next(stdout).decode(errors="replace").splitlines()[:QUOTED_LINES_MAX]
                 self._quotes += f"{item} printed:", *(f"  {truncate_to_line(line, TEXT_CHARS_MAX)}" for line in lines)
 
-    def print(self, run: "RunDocument", unfinished: int) -> None:
-        if run["status"] == "success" and not self.count:
-            return
-        print_some(self._lines, self.count)
+    def print_details(self, run: "RunDocument") -> None:
+        for line in format_errors(select_commonest(self._errors.values()), self.count, "item {}".format):
+            print_message(line)
         print_some(self._quotes)
-        if problem := _find_problem(run):
+        if problem := run["maps"][0].get("problem"):
             print_message(f"error: {problem}")
-        if self.count:
-            is_tolerated = run["status"] == "success"
-            print_message(f"{format_count(self.count, 'item')} failed{', which --max-failures allows' * is_tolerated}")
-        if unfinished:
-            print_message(f"{format_count(unfinished, 'item')} did not finish")
+
+    def print_conclusion(self, run: "RunDocument", progress: "MapDocument", *, is_delivered: bool) -> None:
+        """The last line is the result, unless an error about the delivery has to be the last word."""
+        result = format_result(run, progress)
+        if run["status"] == "success" and not self.count:
+            if is_delivered:
+                print_success(result)
+            return
         if self._printing_count:
             print_message(f"for the output of failed items: {format_output(self._run)} --json")
-        print_message(f"for the log: coterie logs {self._run[:RUN_CHARS_SHOWN]}")
+        print_message(f"for the log: coterie logs {self._run[:RUN_CHARS_SHOWN]}{' --log-failed' * bool(self.count)}")
         print_message(f"to retry: {format_resume(self._run)}")
-
-
-def _find_problem(run: "RunDocument") -> str:
-    """Return why the dispatcher has ended, unless that was because of the items' own failures."""
-    dispatcher = run["jobs"][0]
-    if "progress" in dispatcher["outputs"]:
-        return dispatcher["outputs"].get("problem", "")
-    return dispatcher["reason"] if dispatcher["status"] != "success" else ""
+        if run["status"] == "success":
+            print_message(f"{result}, which --max-failures allows")
+        else:
+            print_message(f"{colorize('✗', 'red', sys.stderr)} {result}" if sys.stderr.isatty() else result)

@@ -83,7 +83,7 @@ class Dispatcher:
         hosts: Hosts | None,
         committer: Committer,
         crew: Crew,
-        publish: Callable[[Journal], object],
+        publish: Callable[[], object],
     ) -> None:
         self._task = task
         self._node = crew.node
@@ -319,6 +319,7 @@ class Dispatcher:
             for notice in self._crew.notices:
                 self._add_notice(notice)
             self._assign()
+            self._publish()
             if self._crew.problem:
                 self._stop(self._crew.problem)
             if self._committer.journal.manifest.pauses and now > self._committed_at + PAUSE_COMMIT_INTERVAL_S:
@@ -357,7 +358,7 @@ class Dispatcher:
             for session, serial in reported:
                 session.outbox.put(Committed(serial))
             self._commits.notify()
-            self._publish(self._committer.committed)
+            self._publish()
             with self._commit_pause:
                 await trio.sleep(min(COMMIT_PAUSE_S_MAX, COMMIT_PAUSE_FACTOR * (trio.current_time() - started_at)))
 

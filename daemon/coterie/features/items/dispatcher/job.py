@@ -1,10 +1,8 @@
 """Runs one attempt of a dispatcher, from the journal that it restores to its result."""
 
-import json
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import asdict, dataclass, replace
-from functools import partial
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import Final
@@ -18,6 +16,7 @@ from coterie.cluster.repair.exchange import RepairClient
 from coterie.features.items.dispatcher.crew import Crew
 from coterie.features.items.dispatcher.dispatcher import Dispatcher
 from coterie.features.items.dispatcher.item_list import ItemList, extract_scheduled_archive, open_item_list_files
+from coterie.features.items.dispatcher.progress import add_activity, describe_results
 from coterie.features.items.dispatcher.scheduled_record import ScheduledRecord
 from coterie.features.items.dispatcher.verdict import explain_failure
 from coterie.features.items.journal.committer import Committer
@@ -33,7 +32,7 @@ from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, TryLater
-from coterie_protocols.names import Cid
+from coterie_protocols.names import OUTPUT_CHARS_MAX, Cid
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.stimuli import TaskResult
 
@@ -102,10 +101,15 @@ class _Attempt:
         hosts = None
         if self.items.plan.host_rate:
             hosts = await trio.to_thread.run_sync(self.items.index_hosts, bytes(committer.journal.find_finished()))
-        publish = partial(self._publish, committer.journal.manifest.done + committer.journal.manifest.failed)
+        restored = committer.journal.manifest.done + committer.journal.manifest.failed
         crew = Crew(self.jobs.journals.node, self.known_run, self.task.task)
+
+        def publish() -> None:
+            progress = describe_results(committer.committed.manifest, restored)
+            self.jobs.publish(self.task, add_activity(progress, crew, dispatcher.ledger, self.items))
+
         dispatcher = Dispatcher(self.task, self.items, hosts, committer, crew, publish)
-        publish(committer.journal)
+        publish()
         try:
             with self.jobs.service.serve(self.task.claim, dispatcher):
                 await dispatcher.run()
@@ -114,7 +118,7 @@ class _Attempt:
             with trio.move_on_after(LAST_COMMIT_S_MAX) as limit:
                 limit.shield = True
                 await self._keep_results(committer)
-            publish(committer.committed)
+            self.jobs.publish(self.task, describe_results(committer.committed.manifest, restored))
             raise
         if self.record is not None:
             await committer.commit()  # if the state is unavailable, a successor must find all results
@@ -123,7 +127,9 @@ class _Attempt:
             self.log.handle_line(f"##[warning]{notice}")
         reason = dispatcher.problem or explain_failure(self.items.plan, committer.journal.manifest)
         self.log.handle_line(reason or "All items have their results.")
-        outputs = {"progress": json.dumps(asdict(publish(committer.journal))), "problem": dispatcher.problem}
+        progress = describe_results(committer.journal.manifest, restored)
+        self.jobs.publish(self.task, progress)
+        outputs = {"progress": progress.encode_output(OUTPUT_CHARS_MAX), "problem": dispatcher.problem}
         outputs = {name: value for name, value in outputs.items() if value}
         return TaskResult("failure" if reason else "success", outputs, reason=reason)
 
@@ -192,15 +198,6 @@ class _Attempt:
             self.items.restore(row.added)
         if len(self.items) != journal.manifest.total:
             raise BadMessage("its journal lacks some of the added items")
-
-    def _publish(self, restored: int, journal: Journal) -> BatchProgress:
-        manifest = journal.manifest
-        failures = tuple(manifest.failures)
-        progress = BatchProgress(
-            manifest.done, manifest.failed, restored, failures, manifest.total, manifest.output_bytes
-        )
-        self.jobs.publish(self.task, progress)
-        return progress
 
     async def _keep_results(self, committer: Committer) -> None:
         """A cancelled job has a result, which can list a manifest. Any other leaves a save to its successor."""

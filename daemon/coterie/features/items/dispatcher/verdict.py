@@ -11,11 +11,10 @@ def explain_failure(plan: Plan, manifest: Manifest) -> str:
     if not unfinished and manifest.failed <= (plan.count_allowed_failures(manifest.total) or 0):
         return ""
     parts = [f"of {format_count(manifest.total, 'item')}, {manifest.failed} failed and {unfinished} did not finish"]
-    if manifest.failed_on:
-        machine, count = max(manifest.failed_on.items(), key=lambda entry: entry[1])
-        if count > max(1, manifest.failed / 2):
-            parts.append(f"{count} of the failures were on {machine}")
+    for share in manifest.machines.values():
+        if share.failed > max(1, manifest.failed / 2):
+            parts.append(f"{share.failed} of the failures were on {share.name}")
     if manifest.errors:
-        error, count = max(manifest.errors.items(), key=lambda entry: entry[1])
-        parts.append(f"the commonest error ({count} of them): {error}")
+        error, group = max(manifest.errors.items(), key=lambda entry: entry[1].count)
+        parts.append(f"the commonest error ({group.count} of them): {error}")
     return "; ".join(parts)

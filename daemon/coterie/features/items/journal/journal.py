@@ -23,14 +23,13 @@ from coterie.features.items.journal.manifest import (
     merge_spans,
 )
 from coterie.formats.lists.records import Record, Row
-from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedItem
+from coterie.formats.lists.tallies import count_by_machine, count_failure, extend_history, number_item, shorten_text
+from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedItem, NamedItem
 from coterie_protocols.names import Cid
 
 NOTICES_MAX: Final = 100
-QUOTED_CHARS_MIN: Final = 8
-"""A shorter item can occur in its error by chance."""
-TALLIES_MAX: Final = 300
-"""Further errors take the place of the rarest, so that one that begins late is still counted."""
+ANY_WRITER: Final = "*"
+"""In the cursor of a reader that wants one record, and checks it itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +70,7 @@ class Journal:
     def copy(self) -> "Journal":
         """Return a journal that later changes of this one do not affect."""
         manifest = self.manifest
-        lists = ("segments", "archives", "writers", "repeated", "failures", "notices", "errors", "failed_on")
+        lists = ("segments", "archives", "writers", "repeated", "failures", "notices", "errors", "machines", "history")
         return Journal(replace(manifest, **{name: getattr(manifest, name).copy() for name in lists}), self.tail.copy())
 
     def take_over(self, claim: str, run_attempt: int) -> None:
@@ -85,7 +84,8 @@ class Journal:
             manifest.notices = []
             manifest.failed = 0
             manifest.errors = {}
-            manifest.failed_on = {}
+            manifest.machines = {}
+            manifest.history = []
             manifest.pauses = {}
             manifest.done = manifest.kept = self.find_finished().count(1)
 
@@ -135,16 +135,23 @@ class Journal:
         failed = [row for row in rows if row.error]
         described = failed[: FAILURES_MAX - len(manifest.failures)]
         manifest.failures += (_describe_failure(row, is_json=manifest.has_json_items) for row in described)
+        self._tally(rows)
         manifest.failed += len(failed)
         manifest.done += len(rows) - len(failed)
-        for row in failed:
-            _tally(manifest.errors, _generalize_error(row))
-            _tally(manifest.failed_on, row.machine.encode(errors="replace").decode())
         added = sum(len(row.added) for row in rows)
         manifest.added += added
         manifest.total += added
         manifest.output_bytes += sum(map(_measure_output, rows))
         self.tail += records
+
+    def _tally(self, rows: Sequence[Row]) -> None:
+        manifest = self.manifest
+        for record, row in enumerate(rows, len(self)):
+            if row.error:
+                number = number_item(row.position, row.shift, is_map=manifest.has_json_items)
+                count_failure(manifest.errors, row, NamedItem(number, shorten_text(row.masked_item), record))
+        count_by_machine(manifest.machines, rows)
+        extend_history(manifest.history, rows, manifest.done + manifest.failed)
 
     def add_notice(self, text: str) -> bool:
         """Return whether it is new."""
@@ -166,7 +173,7 @@ class Journal:
         """Return what follows a cursor, or the start of the journal if the cursor belongs to another one."""
         manifest = self.manifest
         size = len(self)
-        is_valid = 0 < cursor.count <= size and manifest.find_writer(cursor.count - 1) == cursor.writer
+        is_valid = 0 < cursor.count <= size and cursor.writer in (manifest.find_writer(cursor.count - 1), ANY_WRITER)
         first = cursor.count if is_valid else 0
         start = 0
         for segment in manifest.segments:
@@ -211,20 +218,6 @@ def _measure_output(row: Row) -> int:
     if row.parts:
         return sum(part.size for part in row.parts) if row.has_archived_files else 0
     return row.inline_size - (row.stdout_size if row.error else 0)
-
-
-def _generalize_error(row: Row) -> str:
-    """An error often quotes its item."""
-    error = row.error
-    if len(row.masked_item) >= QUOTED_CHARS_MIN:
-        error = error.replace(row.masked_item.strip('"'), "{}")
-    return error.encode(errors="replace").decode()[:TEXT_CHARS_MAX]
-
-
-def _tally(counts: dict[str, int], text: str) -> None:
-    if text not in counts and len(counts) >= TALLIES_MAX:
-        del counts[min(counts, key=counts.__getitem__)]
-    counts[text] = counts.get(text, 0) + 1
 
 
 def _describe_failure(row: Row, *, is_json: bool) -> FailedItem:

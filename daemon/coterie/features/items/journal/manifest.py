@@ -13,7 +13,7 @@ from pydantic import Field, TypeAdapter, ValidationError
 from coterie.cluster.repair.local_files import BlobCid
 from coterie.formats.lists.plan import KNOWN_ITEMS_MAX
 from coterie.formats.lists.records import Row
-from coterie.formats.map_progress import FailedItem
+from coterie.formats.map_progress import ErrorGroup, FailedItem, MachineShare
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 
@@ -92,9 +92,10 @@ class Manifest:
     kept: _Position = 0
     """How many of `done` are from earlier attempts of the run."""
     output_bytes: int = 0
-    errors: dict[str, int] = field(default_factory=dict[str, int])
-    failed_on: dict[str, int] = field(default_factory=dict[str, int])
-    """How often each error and each machine occurs among the failures."""
+    errors: dict[str, ErrorGroup] = field(default_factory=dict[str, ErrorGroup])
+    machines: dict[str, MachineShare] = field(default_factory=dict[str, MachineShare])
+    history: list[tuple[int, int]] = field(default_factory=list[tuple[int, int]])
+    """These three summarize the results of this attempt of the run."""
     pauses: dict[str, float] = field(default_factory=dict[str, float])
     """The seconds that remained of each pause when this was committed."""
     items: Blob | None = None

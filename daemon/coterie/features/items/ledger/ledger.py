@@ -198,6 +198,9 @@ class Ledger:
         if request not in pilot.held:
             pilot.requests[lane] = request
 
+    def find_pilot(self, claim: str) -> PilotState | None:
+        return self._pilots.get(claim)
+
     def is_waiting(self, claim: str, lane: int) -> bool:
         return lane in self._pilots[claim].requests
 

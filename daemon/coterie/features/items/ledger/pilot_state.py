@@ -52,6 +52,10 @@ class PilotState:
             if held.lease.step is Step.SEPARATE:
                 yield from held.work.values()
 
+    def list_current(self) -> list[int]:
+        """Return the position of the item that each lane is running, as far as the reports say."""
+        return [next(iter(held.work)) for held in self.held.values() if held.work]
+
     def resize_leases(self, count: int, took_s: float) -> None:
         """Grow gradually, because the first items can be much shorter than the rest."""
         expected = count * LEASE_S / max(took_s, 1e-6)

@@ -210,7 +210,9 @@ class SandboxedExecutor:
     def _mask_row(self, row: Row) -> Row:
         if not row.error:
             return row
-        return row._replace(error=self.mask(row.error), masked_item=self.mask(row.item))
+        return row._replace(
+            error=self.mask(row.error), masked_item=self.mask(row.item), stderr_tail=self.mask(row.stderr_tail)
+        )
 
     async def _store_part(self, archive: _Archive, name: str) -> None:
         if not _PART_NAME.fullmatch(name):  # a path could lead to the daemon's own files

@@ -1,6 +1,12 @@
-// Distributed maps. The page shows the jobs of a map as one, and lists its failed items.
+// Lists and maps: their progress, their machines and their failed items. The page shows the jobs of each as one.
 
-import { buildJobPath, html } from "../components.js";
+import { useLiveQuery, withSession } from "../api.js";
+import { Command, TableHead, buildJobPath, formatCount, formatSize, html, shortenRunId } from "../components.js";
+import { IS_REMOTE } from "../router.js";
+import { FailedItems, buildListPath, nameItem } from "./faileditems.js";
+import { History } from "./history.js";
+
+const ACTIVITIES = { preparing: "preparing", ready: "waiting for items", absent: "" };
 
 /** Return a run's jobs, with each map's own job standing for its parts. */
 export function mergeMapJobs({ jobs, maps }) {
@@ -17,27 +23,76 @@ export function findMergedJobs({ maps = [] }) {
   return new Set(maps.flatMap((map) => map.parts.filter((part) => !map.troubled_parts.includes(part))));
 }
 
+/** Return the run's list, if it consists of nothing else. */
+export const findList = ({ jobs, maps = [] }) => maps.find((map) => map.dispatcher && jobs.every(({ id }) => id === map.id || map.parts.includes(id)));
+
+/** The maps of a workflow that also has other jobs. */
 export function Maps({ run }) {
-  const maps = (run.maps ?? []).filter((map) => map.total !== null);
-  if (!maps.length) return null;
-  return html`<section aria-labelledby="maps">
-    <h2 id="maps">Maps</h2>
-    ${maps.map((map) => html`<div key=${map.id}>
-      <p><strong>${map.id}</strong> <progress aria-label=${map.id} max=${map.total} value=${map.done + map.failed} /> ${map.summary}</p>
-      <${FailedItems} map=${map} />
-      <details>
-        <summary>Logs of the batches</summary>
-        <ul>${map.parts.map((part) => html`<li key=${part}><a href=${buildJobPath(run.run, part)}>${part}</a></li>`)}</ul>
-      </details>
-    </div>`)}
-  </section>`;
+  return (run.maps ?? []).filter((map) => map.total !== null).map((map) => html`<section key=${map.id} aria-label="Map ${map.id}">
+    <h2>${map.id}</h2>
+    <${List} run=${run} map=${map} />
+    <details><summary>Logs of the machines</summary><${Parts} run=${run} map=${map} /></details>
+  </section>`);
 }
 
-function FailedItems({ map }) {
-  if (!map.failed) return null;
-  const others = map.failed - map.failures.length;
-  return html`<ul aria-label="Failed items">
-    ${map.failures.map((item) => html`<li key=${item.index}>${map.id}[${item.index}] <code>${item.input}</code>: ${item.error}</li>`)}
-    ${others > 0 ? html`<li>and ${others.toLocaleString("en")} more</li>` : null}
-  </ul>`;
+export const Parts = ({ run, map }) => html`<ul>${map.parts.map((part) => html`<li key=${part}><a href=${buildJobPath(run.run, part)}>${part}</a></li>`)}</ul>`;
+
+export function List({ run, map }) {
+  return html`<div class="list">
+    <${Progress} run=${run} map=${map} />
+    ${map.problem ? html`<p class="notice">${map.problem}</p>` : null}
+    <div class="pool">
+      ${map.machines.length ? html`<${Machines} run=${run} map=${map} />` : null}
+      ${map.history.length > 1 ? html`<${History} points=${map.history} total=${map.total} />` : null}
+    </div>
+    <${FailedItems} run=${run} map=${map} />
+  </div>`;
 }
+
+function Progress({ run, map }) {
+  const share = (count) => (100 * count) / (map.total || 1);
+  const canDownload = !IS_REMOTE && map.dispatcher && run.ended_at && map.done > 0;
+  return html`<svg class="bar" role="img" aria-label="${map.done} done and ${map.failed} failed" viewBox="0 0 100 1" preserveAspectRatio="none">
+      <rect class="is-success" width=${share(map.done)} height="1" />
+      <rect class="is-failure" x=${share(map.done)} width=${share(map.failed)} height="1" />
+    </svg>
+    <div class="pair">
+      <p>${map.summary || "looking for machines"}${map.output_bytes ? html` <span class="quiet-text">· ${formatSize(map.output_bytes)} of output</span>` : null}</p>
+      ${canDownload ? html`<${Download} run=${run} map=${map} />` : null}
+    </div>`;
+}
+
+function Download({ run, map }) {
+  const name = shortenRunId(run.run);
+  return html`<p class="download">
+    <a href=${withSession(`${buildListPath(run, map)}/output`)} download="${name}.${run.is_command ? "txt" : "jsonl"}">
+      Download the ${run.is_command ? "standard output" : "results"} of ${formatCount(map.done, "item")}</a>
+    ${run.is_command ? html` <${Command} text="coterie output ${name}" />` : null}
+  </p>`;
+}
+
+function Machines({ run, map }) {
+  const isRunning = map.status === "running";
+  const { data } = useLiveQuery(isRunning && !IS_REMOTE && `${buildListPath(run, map)}/current`, (change) => change.runs.includes(run.run));
+  const current = new Map(Object.entries(data?.items ?? {}));
+  return html`<table aria-label="Machines">
+    <${TableHead} names=${["Machine", "Done", "Failed", "Rate", ...(isRunning ? ["Now"] : [])]} />
+    <tbody>${map.machines.map((machine) => html`<tr key=${machine.name}>
+      <td><b>${machine.name}</b></td>
+      <td class="number" data-label="done">${machine.done.toLocaleString("en")}</td>
+      <td class="number is-failure" data-label="failed">${machine.failed ? machine.failed.toLocaleString("en") : null}</td>
+      <td class="number">${machine.rate ? formatRate(machine.rate) : null}</td>
+      ${isRunning ? html`<td class="wide"><${Activity} run=${run} map=${map} machine=${machine} items=${current.get(machine.name) ?? []} /></td>` : null}
+    </tr>`)}</tbody>
+  </table>`;
+}
+
+function Activity({ run, map, machine, items }) {
+  if (!machine.running) return html`<span class="quiet-text">${ACTIVITIES[machine.activity]}</span>`;
+  if (!items.length) return `running ${formatCount(machine.running, "item")}`;
+  const others = machine.running - items.length;
+  return html`<p class="current">${items.map(({ number, text }) => html`<code key=${number} title="${nameItem(run, map, number)}: ${text}">${text}</code>`)}
+    ${others > 0 ? html`<span class="quiet-text">+${others}</span>` : null}</p>`;
+}
+
+const formatRate = (perSecond) => (perSecond >= 0.1 ? `${perSecond.toLocaleString("en", { minimumFractionDigits: 1, maximumFractionDigits: 1 })}/s` : `${(3600 * perSecond).toFixed(1)}/h`);
