@@ -26,6 +26,7 @@ PRINTED = {
     "durable.py": ["completed {'fetch': [3, 1, 4], 'process': 8}"],
 }
 RUN_S_MAX = 120.0
+WORDS_MAX = 70_000
 FENCED_BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 COMMAND = re.compile(r"(?:^|[&|;] |\$ |\$\(|sudo )(?:\w+=\S* )*(?:\S*/bin/)?coterie ([^`#&|;<>)]+)")
 
@@ -77,6 +78,11 @@ def test_the_first_screen_of_the_readme_has_the_demo_the_tests_and_a_command():
     assert re.search(r"scraping.*^make demo .*^make test .*coterie exec --each", screen, re.MULTILINE | re.DOTALL)
 
 
+def test_the_manual_is_short():
+    pages = set((ROOT / "docs").rglob("*.md")) - set((ROOT / "docs/reference").rglob("*.md"))
+    assert sum(len(page.read_text().split()) for page in pages) <= WORDS_MAX
+
+
 def test_only_the_page_about_upgrading_names_releases():
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     naming = [page.name for page in pages if re.search(r"(?<![\d.])0\.[1-6]\.0\b", page.read_text())]
@@ -102,7 +108,7 @@ def test_paths_in_the_manual_exist():
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     named = [(page.name, name) for page in pages for name in a_path.findall(page.read_text())]
     assert named
-    not_there_yet = {"cli/NAME.py", "dist/", "scrape.py", "crawl.py", "sizes.py"}
+    not_there_yet = {"cli/NAME.py", "dist/", "scrape.py", "crawl.py", "count.py", "sizes.py"}
     assert [(page, name) for page, name in named if name.rstrip("/") not in known and name not in not_there_yet] == []
 
 
