@@ -29,7 +29,7 @@ help: ## Show this list
 install: $(INSTALLED) ## Install Coterie into .venv, without the development tools
 	@echo "Installed: $(BIN)/coterie"
 
-demo: $(INSTALLED) ## Run a workflow on three machines and kill one of them during the run
+demo: $(INSTALLED) ## Scrape a local site with three machines, and kill one of them during the run
 	@$(BIN)/python tests/testnet/demo.py
 
 # Runs mypy in the background and pytest with the options $(1), and fails if either fails. mypy's output appears only if

@@ -69,7 +69,7 @@ def test_configuration_ships_as_shared_data(wheel: zipfile.ZipFile) -> None:
     assert {
         "share/coterie/coterie.yaml",
         "share/coterie/testnet.yaml",
-        "share/coterie/examples/demo.yml",
+        "share/coterie/examples/scrape.py",
         "share/coterie/image/Dockerfile",
     } <= shared
 

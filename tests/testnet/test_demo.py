@@ -11,9 +11,12 @@ import pytest
 
 from testnet import demo
 
-pytestmark = pytest.mark.daemons
+TITLES = {"/1": "Product 1: $10", "/2": "Product 2: $20"}
+FIRST = {"url": "/1", "title": TITLES["/1"]}
+SECOND = {"url": "/2", "title": TITLES["/2"]}
 
 
+@pytest.mark.daemons
 @pytest.mark.smoke
 def test_demo(tmp_path: Path) -> None:
     environ = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "TMPDIR": str(tmp_path)}
@@ -24,13 +27,20 @@ def test_demo(tmp_path: Path) -> None:
     assert ended.returncode == 0, output
 
     assert "peer-1, peer-2 and peer-3 found each other" in output
-    assert re.search(r"prepare +peer-\d, .*nearest", output), output
+    assert "Hamming distance" in output
+    assert re.search(r"peer-\d claimed the list as the .*nearest", output), output
     [victim] = re.findall(r"(peer-\d) was killed", output)
     survivors = sorted({"peer-1", "peer-2", "peer-3"} - {victim})
-    assert re.search(rf"simulate +({'|'.join(survivors)}) took over", output), output
-    [first_round] = re.findall(r"continued from its saved state, at round (\d+)", output)
-    assert int(first_round) > 3
-    assert "All 6 jobs succeeded, and the result is final" in output
+    survivor = f"(?:{'|'.join(survivors)})"
+    assert re.search(rf"{survivor} took over the list as the .*nearest", output), output
+
+    [held] = re.findall(rf"{victim} has fetched .* is waiting for (.*)", output)
+    interrupted = re.findall(r"/\d+", held)
+    assert interrupted, output
+    assert re.findall(rf"(/\d+) by {survivor}", output) == interrupted, output
+    assert f"All {demo.PAGES} pages are in it exactly once and match the site" in output
+    [requests] = re.findall(r"which got (\d+) requests", output)
+    assert int(requests) >= demo.PAGES + len(interrupted)
     assert f"clocks of {' and '.join(survivors)} agree" in output
 
     rows = output.splitlines()
@@ -44,12 +54,26 @@ def test_demo(tmp_path: Path) -> None:
     assert [command for command in commands if str(tmp_path) in command] == []
 
 
-def test_a_failure_shows_the_logs_of_the_job_and_the_daemons(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
-    workflow = tmp_path / "broken.yml"
-    workflow.write_text("on: push\njobs: {simulate: {runs-on: linux, steps: [{run: 'echo cause $((6 * 7)); false'}]}}")
-    assert demo.main(workflow) == 1
+@pytest.mark.daemons
+def test_a_failure_shows_the_logs_of_the_scraper_and_the_daemons(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
+    scraper = tmp_path / "broken.py"
+    scraper.write_text("raise SystemExit(f'cause {6 * 7}')")
+    assert demo.main(scraper) == 1
     output = capsys.readouterr().out
     assert "cause 42" in output
     assert "The end of the log of peer-3" in output
     assert "The demo failed: the run ended with the status failure" in output
     assert "Next" not in output
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        pytest.param([FIRST], id="missing"),
+        pytest.param([FIRST, SECOND, SECOND], id="repeated"),
+        pytest.param([FIRST, {"url": "/2", "title": "Product 2: $21"}], id="wrong"),
+    ],
+)
+def test_output_that_differs_from_the_site_fails_the_demo(rows: list[dict[str, str]]) -> None:
+    with pytest.raises(demo.DemoFailed, match="'/2'"):
+        demo.compare_with_site(rows, TITLES)
