@@ -13,12 +13,14 @@ import pytest
 import yaml
 
 from coterie.features.monitoring.metrics_server import TOKEN_FILE
+from coterie.node.network.bootstrap.bootstrapper import RESULT_LABELS
 from support.real_daemon import DaemonProcess, init_coterie
 
 pytestmark = pytest.mark.daemons
 
 CONFIG_DIR = Path(__file__).resolve().parents[2] / "config/prometheus"
 HISTOGRAM_SUFFIXES = ("_bucket", "_count", "_sum")
+BOOTSTRAP_PANEL = "Bootstrap success rate"
 PROMTOOL = shutil.which("promtool")
 needs_promtool = pytest.mark.needs_tool("promtool")
 
@@ -28,9 +30,11 @@ def load_alert_queries() -> list[str]:
     return [rule["expr"] for group in groups for rule in group["rules"]]
 
 
-def load_dashboard_queries() -> list[str]:
-    """Return the dashboard's queries with their variables substituted."""
+def load_dashboard_queries(title: str | None = None) -> list[str]:
+    """Return the queries of one panel, or of all, with their variables substituted."""
     panels = json.loads((CONFIG_DIR / "grafana.json").read_text())["panels"]
+    if title is not None:
+        panels = [panel for panel in panels if panel["title"] == title]
     queries = [target["expr"] for panel in panels for target in panel["targets"]]
     return [query.replace("$job", "coterie").replace("$__rate_interval", "5m") for query in queries]
 
@@ -62,6 +66,13 @@ def test_metrics_used_by_alerts_and_dashboard_exist(exposition: str) -> None:
     assert queried - exported == set()
 
 
+def test_the_bootstrap_panel_selects_results_that_the_daemon_counts() -> None:
+    [query] = load_dashboard_queries(BOOTSTRAP_PANEL)
+    assert set(re.findall(r"coterie_\w+", query)) == {"coterie_bootstrap_attempts_total"}
+    selected = set("|".join(re.findall(r'result=~?"(.*?)"', query)).split("|"))
+    assert selected == {RESULT_LABELS["connected"], RESULT_LABELS["failed"]}
+
+
 def run_promtool(*arguments: str, stdin: str = "") -> None:
     assert PROMTOOL is not None
     result = subprocess.run(
@@ -85,3 +96,24 @@ def test_dashboard_queries_are_valid(tmp_path: Path) -> None:
     rules = [{"record": f"panel_{number}", "expr": query} for number, query in enumerate(load_dashboard_queries())]
     (tmp_path / "rules.yml").write_text(yaml.safe_dump({"groups": [{"name": "dashboard", "rules": rules}]}))
     run_promtool("check", "rules", str(tmp_path / "rules.yml"))
+
+
+@needs_promtool
+def test_the_bootstrap_panel_shows_the_success_rate_of_each_method(tmp_path: Path) -> None:
+    """A method that has never succeeded has no series of successes, and must still be shown."""
+    attempts_per_minute = {
+        'method="custom", result="success"': 3,
+        'method="custom", result="failure"': 1,
+        'method="custom", result="no_candidates"': 4,
+        'method="dht", result="failure"': 2,
+    }
+    series = [
+        {"series": f'coterie_bootstrap_attempts_total{{job="coterie", {labels}}}', "values": f"0+{count}x60"}
+        for labels, count in attempts_per_minute.items()
+    ]
+    [query] = load_dashboard_queries(BOOTSTRAP_PANEL)
+    rates = [{"labels": '{method="custom"}', "value": 0.75}, {"labels": '{method="dht"}', "value": 0}]
+    check = {"expr": query, "eval_time": "1h", "exp_samples": rates}
+    test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
+    (tmp_path / "test.yml").write_text(yaml.safe_dump({"tests": [test]}))
+    run_promtool("test", "rules", str(tmp_path / "test.yml"))
