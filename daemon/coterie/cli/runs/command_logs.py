@@ -10,12 +10,11 @@ from coterie.cli.render.log_blocks import split_blocks
 from coterie.cli.render.output import colorize, sanitize_output
 from coterie.cli.render.terminal_text import flatten_line, truncate_middle
 from coterie.client.calls.client import Client, RequestRejected
-from coterie.formats.documents import JobDocument, RunDocument
+from coterie.formats.documents import AttemptDocument, JobDocument, RunDocument
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.item_logs import ItemLine, parse_item_line
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.errors import NotFound
 from coterie_protocols.names import name_pilots
 
 LABEL_CHARS_MAX: Final = 32
@@ -83,19 +82,25 @@ class WorkLogs:
         self._run = run
         self._errors: dict[str, RequestRejected] = {}
         """By peer."""
+        self.exit_code = 0
+        """Nonzero if the log of an accepted attempt is unavailable. That of a lost one may never return."""
 
     def __iter__(self) -> Iterator[Iterator[str]]:
         """Yield the blocks of each log."""
         for job in list_working_jobs(self._run):
-            for attempt, peer in {attempt["attempt"]: attempt["peer"] for attempt in job["attempts"]}.items():
-                yield self._read(job["id"], attempt, peer)
+            for attempt in {attempt["attempt"]: attempt for attempt in job["attempts"]}.values():
+                if job["log"] or attempt["superseded"] or attempt["status"] == "running":
+                    yield self._read(job["id"], attempt)
 
-    def _read(self, job: str, attempt: int, peer: str) -> Iterator[str]:
+    def _read(self, job: str, attempt: AttemptDocument) -> Iterator[str]:
         try:
-            yield from (block for _, block in split_blocks(self._client.log(self._run["run"], job, attempt, False)))
+            chunks = self._client.log(self._run["run"], job, attempt["attempt"], False)
+            yield from (block for _, block in split_blocks(chunks))
         except RequestRejected as error:
-            if error.exit_code != NotFound.exit_code:  # a machine can give up a job before it has opened a log
-                self._errors[peer] = error
+            if attempt["status"] != "released":  # a machine can give up a job before it has opened a log
+                self._errors[attempt["peer"]] = error
+            if not attempt["superseded"]:
+                self.exit_code = error.exit_code
 
     def list_gaps(self) -> list[str]:
         """Say which logs could not be read."""

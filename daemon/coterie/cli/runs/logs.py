@@ -144,8 +144,10 @@ def _print_own_messages(
     for log in logs:
         log_filter = build_filter()
         count += sum(print_selected(log_filter, block) for block in log)
-    if gaps := logs.list_gaps():
-        raise TryLater("\n".join(gaps), "try again when those machines are online")
+    for gap in logs.list_gaps():
+        print_message(gap)
+    if logs.exit_code:
+        raise SystemExit(logs.exit_code)
     if not count:
         output = f"; for the output: coterie output {shorten_run_id(run['run'])}" if run.get("is_command") else ""
         print_message(f"there are no messages{output}")
