@@ -84,6 +84,7 @@ def test_exec_status_and_agents_group_failures_alike(user, report, run) -> None:
 def test_the_list_of_runs_counts_items(user, run) -> None:
     [line] = (line for line in show(user, "list").splitlines() if line.startswith(run[:12]))
     assert "3 of 6 items" in line
+    assert "3 failed, 2 of them with: exit code 22: 404 for {}" in line
     assert not JARGON.search(line)
 
 
@@ -99,11 +100,9 @@ def test_the_hint_of_status_leads_to_the_cause(user, run) -> None:
 
 def test_logs_have_only_what_the_command_wrote(user, run) -> None:
     lines = show(user, "logs", run).splitlines()
-    assert {line.partition(" | ")[0] for line in lines} == {
-        "setup",
-        *(f"{n} {item}" for n, item in enumerate(ITEMS, 1)),
-    }
-    assert {line for line in lines if line.startswith("setup")} == {"setup | installing"}
+    of_items = [line for line in lines if not re.fullmatch(r"setup on (one|two|three) \| installing", line)]
+    assert len(of_items) < len(lines)
+    assert {line.partition(" | ")[0] for line in of_items} == {f"{n} {item}" for n, item in enumerate(ITEMS, 1)}
     assert {line[0] for line in show(user, "logs", run, "--log-failed").splitlines()} == {"2", "4", "5"}
     assert "the real cause" in read_log_excerpt(user.daemon.client, user.daemon.client.run(run), "", 100, "", 0)
 

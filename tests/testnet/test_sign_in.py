@@ -93,7 +93,7 @@ WRITER = """
     if (await download.failure()) problems.push("the artifact was not downloaded");
 
     const showCurrent = async (title) => {
-        await page.getByRole("link", { name: "Repositories" }).click();
+        await page.getByRole("link", { name: "Home" }).click();
         await page.locator(".deployed").click();
         const current = page.locator(".item", { hasText: "current" });
         await current.filter({ hasText: title }).filter({ hasText: "wanda" }).waitFor();
@@ -107,7 +107,7 @@ WRITER = """
     await page.locator(".head [role=status]", { hasText: "success" }).waitFor();
     await showCurrent("Open the shop");
 
-    await page.getByRole("link", { name: "Repositories" }).click();
+    await page.getByRole("link", { name: "Home" }).click();
     await shop.click();
     await page.getByRole("link", { name: "Timings" }).click();
     await page.locator("main").getByText("deploy").first().waitFor();

@@ -32,10 +32,13 @@ def list_working_jobs(run: RunDocument) -> list[JobDocument]:
 class LogFilter:
     """Reads one log from its start. With `items`, it leaves out the set-up and all other items."""
 
-    def __init__(self, run: RunDocument, items: Container[int] | None = None, *, timestamps: bool = False) -> None:
+    def __init__(
+        self, run: RunDocument, machine: str, items: Container[int] | None = None, *, timestamps: bool = False
+    ) -> None:
         entry = find_list(run)
         self._is_list = entry is not None
         self._map = entry["id"] if entry is not None and not run.get("is_command") else ""
+        self._setup_label = f"setup on {flatten_line(machine)}" if self._is_list else ""
         self._items = items
         self._timestamps = timestamps
         self._texts = BoundedCache[int, str](REMEMBERED_ITEMS_MAX)
@@ -51,7 +54,7 @@ class LogFilter:
                 self._is_inside = text == FIRST_LINE
             elif self._is_inside:
                 if self._items is None:
-                    yield time + "setup" * self._is_list, text
+                    yield time + self._setup_label, text
             elif self._is_list and (found := parse_item_line(text)):
                 yield from ((time + label, text) for label, text in self._select_item_line(found))
 
@@ -80,17 +83,18 @@ class WorkLogs:
     def __init__(self, client: Client, run: RunDocument) -> None:
         self._client = client
         self._run = run
+        self._names = map_peer_names(client.members())
         self._errors: dict[str, RequestRejected] = {}
-        """By peer."""
+        """By machine."""
         self.exit_code = 0
         """Nonzero if the log of an accepted attempt is unavailable. That of a lost one may never return."""
 
-    def __iter__(self) -> Iterator[Iterator[str]]:
-        """Yield the blocks of each log."""
+    def __iter__(self) -> Iterator[tuple[str, Iterator[str]]]:
+        """Yield the machine and the blocks of each log."""
         for job in list_working_jobs(self._run):
             for attempt in {attempt["attempt"]: attempt for attempt in job["attempts"]}.values():
                 if job["log"] or attempt["superseded"] or attempt["status"] == "running":
-                    yield self._read(job["id"], attempt)
+                    yield self._name(attempt["peer"]), self._read(job["id"], attempt)
 
     def _read(self, job: str, attempt: AttemptDocument) -> Iterator[str]:
         try:
@@ -98,19 +102,25 @@ class WorkLogs:
             yield from (block for _, block in split_blocks(chunks))
         except RequestRejected as error:
             if attempt["status"] != "released":  # a machine can give up a job before it has opened a log
-                self._errors[attempt["peer"]] = error
+                self._errors[self._name(attempt["peer"])] = error
             if not attempt["superseded"]:
                 self.exit_code = error.exit_code
 
     def list_gaps(self) -> list[str]:
         """Say which logs could not be read."""
-        names = map_peer_names(self._client.members()) if self._errors else {}
-        errors = self._errors.items()
-        return [f"messages from {names.get(peer, peer)} are missing: {error.message}" for peer, error in errors]
+        return [f"messages from {machine} are missing: {error.message}" for machine, error in self._errors.items()]
+
+    def find_machine(self, job: str) -> str:
+        """Return the one that has a job now."""
+        jobs = self._client.run(self._run["run"])["jobs"]
+        return self._name(next((other["peer"] for other in jobs if other["id"] == job), None) or "")
+
+    def _name(self, peer: str) -> str:
+        return self._names.get(peer, peer)
 
 
 def find_failed_items(logs: WorkLogs) -> set[int]:
     """Return the items of which any try has failed."""
-    lines = (line for log in logs for block in log if " failed: " in block for line in block.split("\n"))
+    lines = (line for _, log in logs for block in log if " failed: " in block for line in block.split("\n"))
     parsed = filter(None, (parse_item_line(line[TIMESTAMP_CHARS:]) for line in lines))
     return {line.number for line in parsed if line.kind == "failure"}

@@ -1,8 +1,8 @@
 """`coterie workflow logs` and `summary`: the output and step summaries of runs and executions."""
 
 import threading
-from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Iterator, Mapping
+from functools import cache
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -132,17 +132,14 @@ def _require_item(document: RunOrExecutionDocument, item: int, *, is_raw: bool) 
 def _print_own_messages(
     client: Client, run: RunDocument, items: Container[int] | None, *, follow: bool, timestamps: bool
 ) -> None:
-    def build_filter() -> LogFilter:
-        return LogFilter(run, items, timestamps=timestamps)
-
-    if follow and not run["ended_at"]:
-        filters = defaultdict[str, LogFilter](build_filter)
-        _follow_all(JobLogSource(client, run), lambda job, block: print_selected(filters[job], block))
-        return
     logs = WorkLogs(client, run)
+    if follow and not run["ended_at"]:
+        get_filter = cache(lambda job: LogFilter(run, logs.find_machine(job), items, timestamps=timestamps))
+        _follow_all(JobLogSource(client, run), lambda job, block: print_selected(get_filter(job), block))
+        return
     count = 0
-    for log in logs:
-        log_filter = build_filter()
+    for machine, log in logs:
+        log_filter = LogFilter(run, machine, items, timestamps=timestamps)
         count += sum(print_selected(log_filter, block) for block in log)
     for gap in logs.list_gaps():
         print_message(gap)

@@ -13,13 +13,13 @@ from coterie.cluster.diagnosis.authority import name_initiators
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.breakages import Breakage
 from coterie.cluster.overview.commits import CommitInfo, read_commit, read_inputs
-from coterie.cluster.overview.failures import WAIT_S, FailureCache
+from coterie.cluster.overview.failures import MESSAGE_CHARS_MAX, WAIT_S, FailureCache
 from coterie.cluster.overview.run_index import IndexEntry
-from coterie.cluster.overview.views import RunRow
+from coterie.cluster.overview.views import FailureView, RunRow
 from coterie.cluster.runs.rollbacks import is_rollback
 from coterie.cluster.view_builders import build_run_view
 from coterie.cluster.views import RunView
-from coterie.formats.humanize import format_binary_size, format_count
+from coterie.formats.humanize import format_binary_size, format_count, truncate_to_line
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import CALL_SEPARATOR
@@ -103,7 +103,7 @@ class RunRowBuilder:
             ended_at=run.ended_at,
             jobs=Counter(job.status for job in run.jobs),
             shown_jobs=Counter(job.status for job in run.jobs if job.id not in callers),
-            failure=self._failures.get(run),
+            failure=_describe_failed_items(run, self._failures.get(run)),
             why=next((job.reason for job in waiting if job.reason), None),
             is_trial=run.is_trial,
             is_debug=run.is_debug,
@@ -179,10 +179,23 @@ def _describe_items(run: RunView) -> str:
         if entry.output_bytes is not None:
             count = format_count(entry.total or 0, "item")
             done = count if entry.done == (entry.total or 0) else f"{entry.done:,} of {count}"
-            return f"{done}, {format_binary_size(entry.output_bytes)}"
+            return f"{done}, {format_binary_size(entry.output_bytes)}" if entry.output_bytes else done
         if run.is_command and entry.total:  # it runs in batches
             return f"{entry.done:,} of {format_count(entry.total, 'item')}"
     return ""
+
+
+def _describe_failed_items(run: RunView, failure: FailureView | None) -> FailureView | None:
+    """The row already counts the items, and has little space for their error."""
+    for entry in run.maps:
+        if failure is not None and failure.job in (entry.id, entry.dispatcher) and entry.errors and not entry.problem:
+            commonest = entry.errors[0]
+            share = "" if commonest.count == entry.failed else f", {commonest.count:,} of them"
+            return replace(
+                failure,
+                message=f"{entry.failed:,} failed{share} with: {truncate_to_line(commonest.error, MESSAGE_CHARS_MAX)}",
+            )
+    return failure
 
 
 def _find_obsolete_reason(run: RunView) -> str:

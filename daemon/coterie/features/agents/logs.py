@@ -56,8 +56,8 @@ def read_log_excerpt(client: Client, run: RunDocument, job: str, lines: int, sea
 
 def _iter_own_messages(client: Client, run: RunDocument) -> Iterator[str]:
     logs = WorkLogs(client, run)
-    for log in logs:
-        log_filter = LogFilter(run)
+    for machine, log in logs:
+        log_filter = LogFilter(run, machine)
         for block in log:
             yield from (f"{label} | {text}" if label else text for label, text in log_filter.select(block))
     yield from logs.list_gaps()

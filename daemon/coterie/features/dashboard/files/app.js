@@ -21,7 +21,7 @@ const PAGES = [
   { pattern: /^\/health$/, name: "Health", load: () => import("./health.js") },
 ];
 const TABS = [
-  ["/", "Repositories"], ["/now", "Now"], ["/runs", "Runs"], ["/machines", "Machines"],
+  ["/", "Home"], ["/now", "Now"], ["/runs", "Runs"], ["/machines", "Machines"],
   ["/schedules", "Schedules"], ["/executions", "Executions"], ["/health", "Health"],
 ];
 const LOCAL_TABS = ["/now", "/machines", "/executions", "/health"]; // these are about machines

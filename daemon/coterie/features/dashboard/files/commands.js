@@ -20,7 +20,8 @@ export function Commands({ commands, schedules, isOnlyContent }) {
   if (!commands.length && !schedules.length) {
     return isOnlyContent ? html`<${EmptyState} command="seq 10 | coterie exec --each - -- echo {}">Nothing has run yet. To run a command for each line of a list:<//>` : null;
   }
-  const describe = (row) => html`<${Run} key=${row.run} row=${row} name=${getRunName(row)} detail=${row.items}>
+  const describe = (row) => html`<${Run} key=${row.run} row=${row} name=${getRunName(row)}>
+    ${row.items ? html`<p class="inset quiet-text">${row.items}</p>` : null}
     ${row.failure || row.why ? html`<p class="inset ${row.failure ? "message" : "quiet-text"}">${row.failure?.message ?? row.why}</p>` : null}<//>`;
   return html`<div class="now commands">
     <${Column} title="Running" items=${commands.filter((row) => !row.ended_at).map(describe)} />

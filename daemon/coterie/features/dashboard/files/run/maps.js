@@ -91,7 +91,7 @@ function Activity({ run, map, machine, items }) {
   if (!machine.running) return html`<span class="quiet-text">${ACTIVITIES[machine.activity]}</span>`;
   if (!items.length) return `running ${formatCount(machine.running, "item")}`;
   const others = machine.running - items.length;
-  return html`<p class="current">${items.map(({ number, text }) => html`<code key=${number} title="${nameItem(run, map, number)}: ${text}">${text}</code>`)}
+  return html`<p class="current">${items.map(({ number, text }) => html`<code key=${number} title="${nameItem(run, map, number)}: ${text}"><bdi>${text}</bdi></code>`)}
     ${others > 0 ? html`<span class="quiet-text">+${others}</span>` : null}</p>`;
 }
 
