@@ -86,9 +86,10 @@ def test_the_dashboard_is_forwarded(mac) -> None:
 
 
 def test_commands_for_the_local_daemon_refuse(mac) -> None:
-    for command in ("down", "stop", "up -d", "doctor", "config set slots 2", "peer renew", "backup x"):
+    for command in ("down", "stop", "up -d", "doctor", "config set slots 2", "peer renew", "backup x", "leave --yes"):
         assert "but the daemon is on box1" in run_remotely(mac, f"coterie {command}", 2)
-    assert "but the daemon is on box1" in mac.run("coterie restart --socket ssh://box1", 2)
+    hint = mac.run("coterie config get slots --socket ssh://box1", 2).partition("run it there: ")[2]
+    assert mac.run(hint).split()[-1].endswith("1")
     assert "but the daemon is on box1" in run_remotely(mac, "echo v | coterie secret set K --repository .", 2)
     assert "needs Linux" in mac.run("coterie run ci.yml", 2)
 
@@ -134,6 +135,20 @@ def test_unsuitable_hosts_are_left_unchanged_and_stop_no_other(mac) -> None:
     assert "another coterie" in reports["foreign"]["error"]
     assert "cannot connect with SSH" in reports["nowhere"]["error"]
     assert {name: host.list_files() for name, host in hosts.items()} == before
+
+
+def test_a_drain_that_is_kept_survives_an_upgrade(mac) -> None:
+    run_remotely(mac, f"coterie peer drain --keep; ssh box1 rm {ON_HOST}")  # as if it had another release
+    assert "upgraded" in run_remotely(mac, "coterie peer upgrade box1")
+    assert "drained until" in run_remotely(mac, "coterie peer add box1")
+    run_remotely(mac, "coterie peer drain --end")
+
+
+def test_a_new_host_joins_the_coterie_of_a_later_one_and_its_check_is_not_the_last_output(mac) -> None:
+    mac.add_host("fresh")
+    run_remotely(mac, "touch file; coterie exec echo mine")
+    assert "fresh    joined" in mac.run("coterie peer add nowhere fresh box1", 1)
+    assert run_remotely(mac, "coterie output").endswith("mine\n")
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 """Refuses the commands that a client without a daemon cannot run."""
 
 import os
+import shlex
 from collections.abc import Sequence
 from itertools import pairwise
 from pathlib import Path
@@ -14,7 +15,7 @@ from coterie_protocols.errors import UserError
 
 LOCAL_COMMANDS: Final = frozenset(
     {
-        *("init", "join", "up", "restart", "down", "service", "doctor", "backup", "restore", "policy"),
+        *("init", "join", "leave", "up", "restart", "down", "service", "doctor", "backup", "restore", "policy"),
         *("config", "peer renew", "repository watch", "repository unwatch", "github app", "github runners"),
     }
 )
@@ -36,10 +37,17 @@ def check_command(context: click.Context, words: Sequence[str]) -> None:
             name = min(names & LOCAL_COMMANDS)
             raise UserError(
                 f"`coterie {name}` acts on this machine, but the daemon is on {remote.destination}",
-                f"run it there: ssh {remote.destination} coterie {name}",
+                f"run it there: ssh -t {remote.destination} {shlex.quote(_format_for_login_shell(words))}",
             )
     for name in names & LINUX_COMMANDS:
         require_linux(f"`coterie {name}`")
+
+
+def _format_for_login_shell(words: Sequence[str]) -> str:
+    """The shell of SSH often lacks `~/.local/bin` in its PATH."""
+    is_socket = [word == "--socket" or word.startswith("--socket=") for word in words]
+    kept = (word for index, word in enumerate(words) if not is_socket[index] and words[index - 1] != "--socket")
+    return f"PATH=~/.local/bin:$PATH coterie {shlex.join(kept)}"
 
 
 def _find_socket(context: click.Context, words: Sequence[str]) -> str:

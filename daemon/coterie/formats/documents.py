@@ -182,12 +182,6 @@ class RankingDocument(TypedDict):
     schema: Literal["coterie.ranking/1"]
 
 
-class ObstacleDocument(TypedDict):
-    why: str
-    peers: list[str]
-    count: int
-
-
 class AttemptDocument(TypedDict):
     attempt: int
     peer: str
@@ -196,6 +190,12 @@ class AttemptDocument(TypedDict):
     started_at: str
     ended_at: str | None
     superseded: bool
+
+
+class ObstacleDocument(TypedDict):
+    why: str
+    peers: list[str]
+    count: int
 
 
 class PersonDocument(TypedDict):

@@ -10,6 +10,8 @@ RUN_MODULE: Final = 'exec "$COTERIE_PYTHON" -P -m'
 COMMAND_DIRECTORY: Final = "exec/"
 """Where the workflow files of commands appear to be."""
 COMMAND_JOB: Final = "command"
+CHECK_NAME: Final = "machine-check"
+"""The name of the command with which `peer add` and `peer upgrade` test a machine."""
 FIRST_LINE: Final = "The command's standard error follows."
 LAST_LINE: Final = "The command has ended."
 MARKER_LINES: Final = frozenset({FIRST_LINE, LAST_LINE, "::stop-commands::***", "::***::"})

@@ -291,3 +291,8 @@ def test_explain_names_a_run_by_its_number_and_kind(clone: Clone, monkeypatch: p
     row = make_row("mine", head=clone.commit, status="success", workflow="CI", run_number=42, is_shadow=True)
     [line] = explain_commit(cast(Client, ScriptedClient([row])), "HEAD", NotFound("no such run")).format_lines()
     assert line.endswith("CI #42, shadow run (run mine, success)")
+
+
+def test_a_line_that_is_one_command_is_never_wrapped() -> None:
+    command = "  ssh -t box '(crontab -l; echo @reboot coterie up -d) | crontab -'"
+    assert wrap_message(command, 30) == command

@@ -13,6 +13,7 @@ WRAP_WIDTH_MIN: Final = 24
 """The minimum width for wrapped text. If less width remains, the text moves to the next line."""
 CONTINUATION_INDENT: Final = 4
 """The indentation of continuation lines."""
+_COMMAND_LINE: Final = re.compile(r" +(?:coterie|sudo|git|ssh|export) ")
 _MESSAGE_WORD: Final = re.compile(r" *(?:(?<=: )(?:coterie|sudo|git|ssh|export) [^;]+;?|\S*`[^`]*`\S*|\S+)")
 """A word, a quoted span or a suggested command, with the spaces before it."""
 
@@ -104,7 +105,7 @@ def wrap_column(text: str, indent: int, max_width: int | None) -> str:
 
 def wrap_message(line: str, max_width: int) -> str:
     """Wrap a message. A command stays on one line, so that it can be copied."""
-    if visible_width(line) <= max_width:
+    if visible_width(line) <= max_width or _COMMAND_LINE.match(line):
         return line
     indent = " " * (len(line) - len(line.lstrip(" ")) + GAP)
     lines = [""]

@@ -16,6 +16,7 @@ from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.exec.invocation import STEP, name_workflow_file
 from coterie.features.exec.live.service import OFFSET_MAX, STDOUT_SERVICE, LiveOutputService, LiveOutputView
 from coterie.features.host import FeatureHost
+from coterie.formats.generated_steps import CHECK_NAME
 from coterie.formats.humanize import format_binary_size
 from coterie.node.interface import Node
 from coterie_protocols.consensus.paxos import is_quorum
@@ -179,10 +180,14 @@ def _get_time_ms(run: Run) -> int:
 
 
 def _find_newest(node: Node) -> Run | None:
-    """A command that the user has just typed must not give way to a schedule, which starts at any time."""
+    """A command that the user has just typed must not give way to a schedule, which starts at any time.
+
+    The check of a machine has no output, and would pass for that of the user's command.
+    """
     own = [
         run for run in node.runs.all if is_command(run) and not run.invalidation and _get_owner(node, run) == node.me
     ]
+    own = [run for run in own if run.origin and run.origin.file[1] != name_workflow_file(CHECK_NAME)]
     typed = [run for run in own if not _get_schedule(run)]
     return max(typed or own, key=_get_time_ms, default=None)
 

@@ -53,13 +53,17 @@ class Addition:
         self._config = ("--config", str(SYSTEM_CONFIG)) if host.is_system else ()
         self._service = ("service", "install", *(() if host.is_system else ("--user",)))
         self._has_service = False
+        self.has_coterie = bool(host.facts["status"] or host.facts["membership"])
+        """Whether the host may have one, even if `found` fails."""
 
     def found(self) -> Client:
         """Create a coterie on the host, unless it has one. Return the client for its daemon."""
         host = self._host
         membership = host.read_membership()
+        self.has_coterie = membership is not None
         if not host.facts["status"]:
             self._install(is_new=membership is None)
+            self.has_coterie = True
             if membership is None:
                 if self._options.labels:
                     host.run_coterie("config", "set", *self._config, "labels", json.dumps(self._options.labels))
@@ -75,7 +79,10 @@ class Addition:
         self._show("checking")
         membership = host.read_membership()
         if membership is not None and membership.coterie != client.status()["coterie"]:
-            hint = "to move it, first run `coterie leave` there, and delete its data directory"
+            hint = (
+                f"to add machines to that one, set COTERIE_SOCKET={host.remote_socket}; "
+                "to move it here for good, run `coterie leave` there, and delete its data directory"
+            )
             raise UserError("it belongs to another coterie", hint)
         is_member = membership is not None and find_member(client, membership.peer) is not None
         peer = membership.peer if membership is not None else ""
@@ -154,7 +161,7 @@ class Addition:
             advice.append(Advice("the daemon does not start at boot", host.format_command(remedy, has_terminal=True)))
         isolation = status.get("isolation") or {}
         if weakness := isolation.get("problem") or isolation.get("loss"):
-            advice.append(Advice(weakness, f"on {host.destination}, {isolation['remedy']}"))
+            advice.append(Advice(weakness, f"there, {isolation['remedy']}"))
         if status.get("version", self._payload.version) != self._payload.version:
             advice.append(Advice(f"it runs release {status['version']}", f"coterie peer upgrade {host.destination}"))
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from coterie.client.calls.client import Client
 from coterie.features.fleet import host_program
 from coterie.features.fleet.host import Host
+from coterie.formats.generated_steps import CHECK_NAME
 from coterie_protocols.errors import TryLater, UserError
 
 if TYPE_CHECKING:
@@ -57,10 +58,12 @@ def _iter_endpoints(client: Client) -> Iterator[_Endpoint]:
 
 
 def wait_until_online(client: Client, peer: str, host: Host) -> "MemberDocument":
+    """The coterie can still show the drain of a daemon that has restarted."""
+    is_draining = bool((host.facts["status"] or {}).get("draining"))
     deadline = time.monotonic() + ARRIVAL_S_MAX
     while time.monotonic() < deadline:
         member = find_member(client, peer)
-        if member is not None and member["state"] in ("self", "alive") and not member.get("draining"):
+        if member is not None and member["state"] in ("self", "alive") and member.get("draining", False) == is_draining:
             return member
         time.sleep(POLL_INTERVAL_S)
     raise TryLater(
@@ -73,6 +76,8 @@ def run_first_job(client: Client, member: "MemberDocument") -> str:
     """Return what the machine has shown. Raise UserError if it has not run a command that it should have."""
     if "work" not in member["roles"] or not member["slots"] or member.get("paused"):
         return "is online, but takes no jobs now"
+    if member.get("draining"):
+        return "is online, but drained until `coterie peer drain --end`"
     if member["free"] <= 0:
         return "is running jobs"
     command = [sys.executable, "-P", "-m", "coterie.cli", "--socket", client.address]
@@ -80,7 +85,7 @@ def run_first_job(client: Client, member: "MemberDocument") -> str:
         command[-1] = str(client.tunnel.open())
     with tempfile.TemporaryDirectory() as directory:
         Path(directory, "README").write_text("This run has checked that a machine can run jobs.\n")
-        command += ("exec", "--no-cache", "--on", member["peer"], "--", "true")
+        command += ("exec", "--name", CHECK_NAME, "--no-cache", "--on", member["peer"], "--", "true")
         options = {"stdin": subprocess.DEVNULL, "cwd": directory, "timeout": FIRST_JOB_S_MAX}
         try:
             ended = subprocess.run(command, capture_output=True, check=False, **options)  # type: ignore[call-overload]

@@ -31,8 +31,9 @@ def add(
 ) -> int:
     """Install Coterie on each HOST over SSH, and add it to the coterie.
 
-    A HOST is written as for ssh. It needs Linux, Python 3.11 to 3.14 and access to a package index. If this machine is
-    in no coterie, the first HOST founds one. It is safe to repeat the command. Exits with 1 if any HOST fails.
+    A HOST is written as for ssh. It needs Linux, Python 3.11 to 3.14 and access to a package index. If neither this
+    machine nor a HOST is in a coterie, the first suitable HOST founds one. It is safe to repeat the command.
+    Exits with 1 if any HOST fails.
     """
     from coterie.features.fleet.adding import AddOptions
     from coterie.features.fleet.session import add_hosts

@@ -226,7 +226,7 @@ def link(program: str) -> str:
     path.parent.mkdir(parents=True, exist_ok=True)
     if path.exists() and not path.is_symlink():
         path.replace(path.with_name("coterie.old"))
-    draft = path.with_name(".coterie-new")
+    draft = path.with_name(f".coterie-new-{os.getpid()}")
     draft.unlink(missing_ok=True)
     draft.symlink_to(program)
     draft.replace(path)

@@ -92,7 +92,7 @@ class Progress:
                 commands.setdefault(advice.problem, {})[report.host] = advice.command
         for problem, by_host in commands.items():
             print_message(f"warning: {', '.join(by_host)}: {problem}")
-            for command in by_host.values():
+            for command in dict.fromkeys(by_host.values()):
                 print_message(f"  {command}")
         for advice in self.advice:
             print_message(f"warning: {advice.problem}\n  {advice.command}")

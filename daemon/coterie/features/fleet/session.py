@@ -40,7 +40,7 @@ def find_daemon(client: Client, *, is_explicit: bool) -> Client | None:
 
 
 def add_hosts(client: Client | None, destinations: Sequence[str], options: AddOptions, *, as_json: bool) -> int:
-    """Return the exit code. Without a `client`, the first host founds the coterie."""
+    """Return the exit code. Without a `client`, the hosts supply the coterie."""
     if client is not None:
         _check_invitation(client, options)
     elif options.is_temporary:
@@ -55,18 +55,33 @@ def add_hosts(client: Client | None, destinations: Sequence[str], options: AddOp
             cleanup.callback(host.interrupt)  # after Ctrl-C, this ends the threads
         ready = _connect(hosts, options, progress, pool)
         additions = {host: Addition(host, options, payload, progress) for host in ready}
-        if client is None and hosts[0] in additions:
-            client = _attempt(progress, hosts[0], additions.pop(hosts[0]).found)
+        if client is None:
+            client = _find_coterie(additions, progress)
             setting = "" if client is None else client.address
         if client is None:
             for host in additions:
-                progress.show(host.destination, f"not added, because {destinations[0]} has no coterie", is_ok=False)
+                progress.show(host.destination, "not added, because the coterie has no running daemon", is_ok=False)
         else:
             joins = [partial(addition.join, client) for addition in additions.values()]
             list(pool.map(partial(_attempt, progress), additions, joins))
     for host in hosts:
         host.close()
     return _conclude_addition(client, options, progress, setting, as_json=as_json)
+
+
+def _find_coterie(additions: dict[Host, Addition], progress: Progress) -> Client | None:
+    """Use a coterie that one of the hosts has, or else found one. The hosts that were tried leave `additions`."""
+
+    def rank(host: Host) -> tuple[bool, bool]:
+        status = host.facts["status"] or {}
+        return "admin" not in status.get("roles", ()), not (status or host.facts["membership"])
+
+    for host in sorted(additions, key=rank):
+        addition = additions.pop(host)
+        client = _attempt(progress, host, addition.found)
+        if client is not None or addition.has_coterie:  # the next host would found a second one
+            return client
+    return None
 
 
 def _check_invitation(client: Client, options: AddOptions) -> None:

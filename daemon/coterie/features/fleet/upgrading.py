@@ -1,6 +1,7 @@
 """Upgrades one host. The new release is installed next to the old one, which runs until the host is drained."""
 
 import re
+import time
 from pathlib import Path
 from typing import Any, Final
 
@@ -14,6 +15,7 @@ from coterie.system.locations import SYSTEM_DATA_DIR
 from coterie_protocols.errors import UserError
 
 _IS_ACTIVE: Final = ("systemctl", "--user", "is-active", "coterie")
+IDLE_POLL_S: Final = 2.0
 _MANUAL_STEPS: Final = (
     "on that machine, run `coterie peer drain`, install the new release as you did the old one, and restart the "
     "daemon; for the system service, that is `sudo coterie service install`"
@@ -32,17 +34,22 @@ def upgrade_host(host: Host, client: Client | None, payload: Payload, progress: 
     is_current = host.facts["linked_program"] == host.program and status["version"] == payload.version
     if not is_current:
         progress.show(host.destination, "draining")
-        host.run_coterie("peer", "drain", *socket)
+        if status["draining"]:  # another request would cancel the owner's --keep
+            _wait_until_idle(host)
+        else:
+            host.run_coterie("peer", "drain", *socket)
         progress.show(host.destination, "restarting")
         _replace_daemon(host, status["pid"])
         command = host.call(host_program.link, host.program)
         if command != "coterie":
             report.advice.append(Advice("`coterie` is another program there", host.format_command(f"{command} status")))
-    running = host.call(host_program.inspect)["status"] or {}
+    host.facts = host.call(host_program.inspect)
+    running = host.facts["status"] or {}
     if running.get("version") != payload.version:
         raise UserError(f"its daemon does not run {payload.version} after the restart", _MANUAL_STEPS)
-    if running["draining"]:
+    if running["draining"] and not status["draining"]:
         host.run_coterie("peer", "drain", "--end", *socket)
+        host.facts = host.call(host_program.inspect)
     host.call(host_program.remove_other_releases, payload.name)
     host.close()
     progress.show(host.destination, "running a job")
@@ -75,6 +82,12 @@ def _check(host: Host, client: Client | None, payload: Payload, progress: Progre
             "its daemon was started neither by `peer add` nor by this user's `up -d` or service", _MANUAL_STEPS
         )
     return status
+
+
+def _wait_until_idle(host: Host) -> None:
+    """Like a drain, this lasts as long as the jobs, or until the user interrupts it."""
+    while (host.call(host_program.inspect)["status"] or {}).get("running"):
+        time.sleep(IDLE_POLL_S)
 
 
 def _parse_version(text: str) -> list[int]:
