@@ -264,7 +264,7 @@ class FakeDaemon:
         return view
 
     def invite(
-        self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, contact=""
+        self, roles: tuple[str, ...], labels: tuple[str, ...], uses: int, valid_s: float, *, contact=""
     ) -> InviteView:
         if not self.admin:
             raise NotAllowed("only an admin can invite", "ask an admin")

@@ -113,9 +113,18 @@ def test_the_jobs_stay_visible_on_request(user, run) -> None:
     assert "JOB" in show(user, "status", run, "--all")
 
 
-def test_one_command_is_shown_without_its_job(user) -> None:
-    run = find_run(user.run("sh", "-c", "echo data; echo message >&2; exit 3", code=3)[1])
-    assert show(user, "logs", run) == "message\n"
+def test_the_log_names_a_program_that_no_machine_has(user) -> None:
+    run = find_run(user.run("--each", "list", "no-such-program", code=1)[1])
+    assert "failed: cannot run no-such-program" in show(user, "logs", run)
+
+
+def test_one_command_is_shown_without_its_job(user, chromium) -> None:
+    run = find_run(user.run("--name", "once", "sh", "-c", "echo data; echo message >&2; exit 3", code=3)[1])
+    assert show(user, "logs", "once") == "message\n"
+    script = (
+        'await page.locator(".log-line").first().waitFor(); return page.locator(".log-line .text").allInnerTexts();'
+    )
+    assert chromium.visit(sign_in(user), script, path=f"/runs/{run}") == ["message"]
     status = show(user, "status", run)
     assert re.search(r"ran on \w+ for .*\n  exit code 3\n", status)
     assert not JARGON.search(status)

@@ -303,7 +303,7 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
 def check_releases(members: Sequence[MemberView]) -> Iterator[CheckView]:
     """Name the machines that run jobs, but cannot help with this one's lists and maps."""
     workers = (member for member in _list_expected(members) if "work" in member.roles)
-    if older := [member.name for member in workers if member.version in RELEASES_WITHOUT_QUEUE]:
+    if older := [member.name for member in workers if member.version and member.version in RELEASES_WITHOUT_QUEUE]:
         message = (
             f"these machines cannot help with lists and maps, because they are before 0.7.0: {format_names(older)}"
         )

@@ -195,6 +195,9 @@ COTERIE_COMMANDS = frozenset(
         "state download",
         "state upload",
         "state remove",
+        "peer add",
+        "peer upgrade",
+        "p2p peer upgrade",
         "exec",
         "output",
     }

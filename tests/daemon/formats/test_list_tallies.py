@@ -48,3 +48,10 @@ def test_the_output_fits_an_event_whatever_the_jobs_report() -> None:
     assert len(text) <= OUTPUT_CHARS_MAX
     assert progress.failed == 600
     assert progress.errors[0].count == 30
+
+
+def test_a_short_item_counts_only_as_a_word_of_the_message() -> None:
+    journal = Journal(Manifest(3, 1))
+    rows = (Row(n, item, 1, f"exit code 1: page {item} of 100", 0, 0, masked_item=item) for n, item in enumerate("107"))
+    journal.append(list(map(Record, rows)))
+    assert list(journal.manifest.errors) == ["exit code 1: page {} of 100"]

@@ -97,7 +97,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         else (why if why.startswith(QUORUM_WAIT) else row.get("obsolete_reason", "")),
     )
     if _is_command_or_map(row):
-        return listed._replace(event="", done="", failure=failure["message"] if failure else listed.failure)
+        return listed._replace(title="", event="", done="", failure=failure["message"] if failure else listed.failure)
     return listed
 
 

@@ -62,7 +62,8 @@ class LogFilter:
         if self._items is not None and line.number not in self._items:
             return
         if line.kind == "heading":
-            self._texts.put(line.number, truncate_middle(flatten_line(line.text), LABEL_CHARS_MAX))
+            text = truncate_middle(flatten_line(line.text), LABEL_CHARS_MAX)
+            self._texts.put(line.number, "" if text == str(line.number) else text)
             return
         label = f"{self._map}[{line.number}]" if self._map else f"{line.number} {self._texts.get(line.number) or ''}"
         yield label.rstrip(), f"failed: {line.text}" if line.kind == "failure" else line.text

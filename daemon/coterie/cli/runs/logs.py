@@ -58,7 +58,9 @@ TRANSIENT_EXIT_CODES = (NOT_FOUND, 75)  # not-found and try-later
 @click.option("-f", "--follow", is_flag=True, help="Stream the logs until the jobs finish.")
 @click.option("--attempt", type=click.IntRange(1), help="Show this attempt  [default: the accepted or latest one]")
 @click.option("-t", "--timestamps", is_flag=True, help="Show timestamps, and the lines that a terminal folds.")
-@click.option("--item", type=click.IntRange(0), metavar="N", help="Show only this item of a list or a map.")
+@click.option(
+    "--item", "items", type=click.IntRange(0), multiple=True, metavar="N", help="Show only this item (repeatable)."
+)
 @click.option("--all", "everything", is_flag=True, help="Also show the internal lines of a command, a list or a map.")
 @log_failed_option
 @web_option
@@ -70,7 +72,7 @@ def logs(
     follow: bool,
     attempt: int | None,
     timestamps: bool,
-    item: int | None,
+    items: tuple[int, ...],
     everything: bool,
     log_failed: bool,
     web: bool,
@@ -95,15 +97,10 @@ def logs(
         open_run_page(client, document, job, as_json)
         return
     is_raw = everything or as_json or job is not None
-    if item is not None:
-        _require_item(document, item, is_raw=is_raw)
-    if (
-        not is_execution(document)
-        and has_internal_jobs(document)
-        and not is_raw
-        and (item is not None or not log_failed)
-    ):
-        _print_own_messages(client, document, None if item is None else {item}, follow=follow, timestamps=timestamps)
+    if items:
+        _require_list(document, is_raw=is_raw)
+    if not is_execution(document) and has_internal_jobs(document) and not is_raw and (items or not log_failed):
+        _print_own_messages(client, document, items or None, follow=follow, timestamps=timestamps)
         return
     if log_failed:
         print_failed_logs(client, document, job, as_json, timestamps)
@@ -122,7 +119,7 @@ def logs(
     print_logs(source, names[0] if len(names) == 1 else None, attempt, follow, as_json, timestamps)
 
 
-def _require_item(document: RunOrExecutionDocument, item: int, *, is_raw: bool) -> None:
+def _require_list(document: RunOrExecutionDocument, *, is_raw: bool) -> None:
     if is_raw:
         raise UserError("--item cannot be combined with JOB, --all or --json", "omit them")
     if is_execution(document) or find_list(document) is None:
@@ -145,7 +142,9 @@ def _print_own_messages(
         print_message(gap)
     if logs.exit_code:
         raise SystemExit(logs.exit_code)
-    if not count:
+    if not count and items:
+        print_message("that item has written no messages, or has not run in this attempt")
+    elif not count:
         output = f"; for the output: coterie output {shorten_run_id(run['run'])}" if run.get("is_command") else ""
         print_message(f"there are no messages{output}")
 

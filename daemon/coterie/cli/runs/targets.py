@@ -149,7 +149,15 @@ def _find_in_daemon(client: Client, name: str) -> RunOrExecutionDocument:
     except RequestRejected as error:
         if error.exit_code != NOT_FOUND:
             raise
-        return _find_newest_execution(client, name, error)
+        return _find_named_command(client, name) or _find_newest_execution(client, name, error)
+
+
+def _find_named_command(client: Client, name: str) -> RunDocument | None:
+    """Return the latest run of `coterie exec --name`, as `coterie output` does."""
+    with OptionalRoute():
+        if run := client.get("/v1/exec", name=name)["run"]:
+            return client.run(run)
+    return None
 
 
 def is_execution_name(name: str) -> bool:

@@ -1,5 +1,6 @@
 """Summarizes the results of a list in bounded space: by error, by machine and over time."""
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -16,7 +17,8 @@ from coterie.formats.map_progress import (
 )
 
 QUOTED_CHARS_MIN: Final = 8
-"""A shorter item can occur in its error by chance."""
+"""A shorter item can occur in its error by chance, so it counts only as a whole word."""
+_WORD: Final = re.compile(r"^exit code [0-9]+|\w+(?:[./-]\w+)*")
 ERRORS_MAX: Final = 100
 """Further errors take the place of the rarest, so that one that begins late is still counted."""
 MACHINES_MAX: Final = 1000
@@ -35,10 +37,7 @@ def number_item(position: int, shift: int, *, is_map: bool) -> int:
 
 def count_failure(groups: dict[str, ErrorGroup], row: Row, example: NamedItem) -> None:
     """An error often quotes its item, which must not give it a group to itself."""
-    pattern = row.error
-    if len(row.masked_item) >= QUOTED_CHARS_MIN:
-        pattern = pattern.replace(row.masked_item.strip('"'), "{}")
-    pattern = shorten_text(pattern)
+    pattern = shorten_text(_replace_item(row.error, row.masked_item.strip('"')))
     machine = shorten_text(row.machine)
     group = groups.get(pattern)
     if group is None:
@@ -48,6 +47,12 @@ def count_failure(groups: dict[str, ErrorGroup], row: Row, example: NamedItem) -
         return
     machines = tuple(dict.fromkeys((*group.machines, machine)))[:EXAMPLES_MAX]
     groups[pattern] = ErrorGroup(pattern, group.count + 1, machines, (*group.examples, example)[:EXAMPLES_MAX])
+
+
+def _replace_item(error: str, item: str) -> str:
+    if len(item) >= QUOTED_CHARS_MIN:
+        return error.replace(item, "{}")
+    return _WORD.sub(lambda word: "{}" if word[0] == item else word[0], error[:TEXT_CHARS_MAX])
 
 
 def select_commonest(groups: Iterable[ErrorGroup]) -> tuple[ErrorGroup, ...]:

@@ -178,6 +178,8 @@ class Lane:
             self._connection.send(FromExecutor.STRAYED)
             return False
         if ended.is_machines_fault:
+            errors.write_heading()
+            write_log(format_failure(number, ended.cause))
             self._connection.send(FromExecutor.UNABLE, reason=ended.cause)
             return False
         if ended.has_left_writer:

@@ -9,7 +9,7 @@ from typing import IO, Final
 LINE_BYTES_MAX: Final = 64 * 1024
 """A longer line waits for its end on disk. It is not the reason of a failure, because a part could not be masked."""
 TAIL_LINES_MAX: Final = 10
-TAIL_LINE_BYTES_MAX: Final = 400
+TAIL_LINE_BYTES_MAX: Final = 1000
 _log_lock: Final = threading.Lock()
 
 

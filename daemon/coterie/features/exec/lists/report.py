@@ -68,6 +68,6 @@ class FailureReport:
         print_message(f"for the log: coterie logs {self._run[:RUN_CHARS_SHOWN]}{' --log-failed' * bool(self.count)}")
         print_message(f"to retry: {format_resume(self._run)}")
         if run["status"] == "success":
-            print_message(f"{result}, which --max-failures allows")
+            print_success(f"{result}, which --max-failures allows")
         else:
             print_message(f"{colorize('✗', 'red', sys.stderr)} {result}" if sys.stderr.isatty() else result)

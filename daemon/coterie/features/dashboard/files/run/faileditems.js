@@ -5,6 +5,7 @@ import { ErrorMessage, StatusIcon, formatCount, formatSize, html, useState } fro
 import { IS_REMOTE } from "../router.js";
 
 const SHOWN_OUTPUT_BYTES_MAX = 16 * 1024; // the daemon's limit
+const COLORS = /\p{Cc}\[[\d;]*m/gu;
 
 export const buildListPath = (run, map) => `/v1/lists/${run.run}/${encodeURIComponent(map.dispatcher)}`;
 
@@ -60,4 +61,4 @@ function Details({ path, isCommand }) {
   </dl>`;
 }
 
-const Text = ({ title, text }) => (text ? html`<dt>${title}</dt><dd><pre tabindex="0">${text}</pre></dd>` : null);
+const Text = ({ title, text }) => (text ? html`<dt>${title}</dt><dd><pre tabindex="0">${text.replace(COLORS, "")}</pre></dd>` : null);

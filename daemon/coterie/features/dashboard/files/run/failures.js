@@ -3,7 +3,7 @@
 import { get } from "../api.js";
 import { StatusIcon, ShowMore, explainExitCode, html, buildJobPath, useEffect, useMemo, useState } from "../components.js";
 import { Line } from "../log/line.js";
-import { stripJobPrefix } from "../log/text.js";
+import { stripJobPrefix, toPlainText } from "../log/text.js";
 import { Annotation } from "./annotations.js";
 import { buildShortNames } from "./jobnames.js";
 
@@ -70,5 +70,12 @@ async function fetchLogTail(run, job) {
   const heading = response.groups.find((group) => group.step === null && group.from === from);
   const isOutput = ({ number, text }) => text !== null && number > (heading?.to ?? from - 1) && number <= to;
   const lines = response.lines.map((text, index) => ({ number: response.first + index, text: stripJobPrefix(text, response.prefix) }));
-  return lines.filter(isOutput).slice(-TAIL_LINES);
+  return selectCommandLines(lines.filter(isOutput)).slice(-TAIL_LINES);
+}
+
+/** In the log of `coterie exec`, keep only what the command has written. */
+function selectCommandLines(lines) {
+  const find = (marker) => lines.findLastIndex(({ text }) => toPlainText(text) === marker);
+  const end = find("The command has ended.");
+  return end < 0 ? lines : lines.slice(find("The command's standard error follows.") + 1, end);
 }

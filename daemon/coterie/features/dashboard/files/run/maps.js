@@ -1,7 +1,7 @@
 // Lists and maps: their progress, their machines and their failed items. The page shows the jobs of each as one.
 
 import { useLiveQuery, withSession } from "../api.js";
-import { Command, TableHead, buildJobPath, formatCount, formatSize, html, shortenRunId } from "../components.js";
+import { Command, TableHead, buildJobPath, formatCount, html, shortenRunId } from "../components.js";
 import { IS_REMOTE } from "../router.js";
 import { FailedItems, buildListPath, nameItem } from "./faileditems.js";
 import { History } from "./history.js";
@@ -57,7 +57,7 @@ function Progress({ run, map }) {
       <rect class="is-failure" x=${share(map.done)} width=${share(map.failed)} height="1" />
     </svg>
     <div class="pair">
-      <p>${map.summary || "looking for machines"}${map.output_bytes ? html` <span class="quiet-text">· ${formatSize(map.output_bytes)} of output</span>` : null}</p>
+      <p>${map.summary || "looking for machines"}</p>
       ${canDownload ? html`<${Download} run=${run} map=${map} />` : null}
     </div>`;
 }
