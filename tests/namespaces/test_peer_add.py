@@ -139,9 +139,11 @@ def test_unsuitable_hosts_are_left_unchanged_and_stop_no_other(mac) -> None:
 
 def test_a_drain_that_is_kept_survives_an_upgrade(mac) -> None:
     run_remotely(mac, f"coterie peer drain --keep; ssh box1 rm {ON_HOST}")  # as if it had another release
-    assert "upgraded" in run_remotely(mac, "coterie peer upgrade box1")
-    assert "drained until" in run_remotely(mac, "coterie peer add box1")
-    run_remotely(mac, "coterie peer drain --end")
+    try:
+        assert "upgraded" in run_remotely(mac, "coterie peer upgrade box1")
+        assert "drained until" in run_remotely(mac, "coterie peer add box1")
+    finally:
+        run_remotely(mac, "coterie peer drain --end")
 
 
 def test_a_new_host_joins_the_coterie_of_a_later_one_and_its_check_is_not_the_last_output(mac) -> None:

@@ -29,6 +29,12 @@ def list_working_jobs(run: RunDocument) -> list[JobDocument]:
     return [job for job in run["jobs"] if entry is None or job["job"] == name_pilots(entry["dispatcher"])]
 
 
+def may_lack_log(run: RunDocument, job: JobDocument) -> bool:
+    """A pilot can be dismissed before it has opened a log. The result of one that had a log names it."""
+    is_pilot = any(job["job"] == name_pilots(entry.get("dispatcher", "")) for entry in run.get("maps", ()))
+    return is_pilot and not job["log"] and all(attempt["status"] != "lost" for attempt in job["attempts"])
+
+
 class LogFilter:
     """Reads one log from its start. With `items`, it leaves out the set-up and all other items."""
 
@@ -87,6 +93,9 @@ class WorkLogs:
         self._names = map_peer_names(client.members())
         self._errors: dict[str, RequestRejected] = {}
         """By machine."""
+        self._doubts: dict[str, RequestRejected] = {}
+        """The errors for logs that may never have existed."""
+        self._readable: set[str] = set()
         self.exit_code = 0
         """Nonzero if the log of an accepted attempt is unavailable. That of a lost one may never return."""
 
@@ -95,21 +104,29 @@ class WorkLogs:
         for job in list_working_jobs(self._run):
             for attempt in {attempt["attempt"]: attempt for attempt in job["attempts"]}.values():
                 if job["log"] or attempt["superseded"] or attempt["status"] == "running":
-                    yield self._name(attempt["peer"]), self._read(job["id"], attempt)
+                    yield self._name(attempt["peer"]), self._read(job, attempt)
 
-    def _read(self, job: str, attempt: AttemptDocument) -> Iterator[str]:
+    def _read(self, job: JobDocument, attempt: AttemptDocument) -> Iterator[str]:
+        machine = self._name(attempt["peer"])
         try:
-            chunks = self._client.log(self._run["run"], job, attempt["attempt"], False)
+            chunks = self._client.log(self._run["run"], job["id"], attempt["attempt"], False)
             yield from (block for _, block in split_blocks(chunks))
         except RequestRejected as error:
-            if attempt["status"] != "released":  # a machine can give up a job before it has opened a log
-                self._errors[self._name(attempt["peer"])] = error
+            if attempt["status"] == "released" or may_lack_log(self._run, job):
+                self._doubts[machine] = error
+                return
+            self._errors[machine] = error
             if not attempt["superseded"]:
                 self.exit_code = error.exit_code
+        else:
+            self._readable.add(machine)
 
     def list_gaps(self) -> list[str]:
-        """Say which logs could not be read."""
-        return [f"messages from {machine} are missing: {error.message}" for machine, error in self._errors.items()]
+        """Say which logs could not be read. A machine that has finished items must have one."""
+        shares = (share for entry in self._run.get("maps", ()) for share in entry.get("machines", ()))
+        unread = {share["name"] for share in shares if share["done"] or share["failed"]} - self._readable
+        errors = {machine: error for machine, error in self._doubts.items() if machine in unread} | self._errors
+        return [f"messages from {machine} are missing: {error.message}" for machine, error in errors.items()]
 
     def find_machine(self, job: str) -> str:
         """Return the one that has a job now."""

@@ -22,7 +22,7 @@ from coterie.cli.render.log_blocks import LogPrinter, make_log_printer, split_bl
 from coterie.cli.render.log_text import join_summaries, print_markdown
 from coterie.cli.render.output import print_json, print_message
 from coterie.cli.render.terminal_text import flatten_line, visible_width
-from coterie.cli.runs.command_logs import LogFilter, WorkLogs, find_failed_items, print_selected
+from coterie.cli.runs.command_logs import LogFilter, WorkLogs, find_failed_items, may_lack_log, print_selected
 from coterie.cli.runs.follow import (
     JOB_FINISHED,
     POLL_INTERVAL_S,
@@ -218,6 +218,8 @@ class LoggedPart(NamedTuple):
     attempt: int
     started: bool
     finished: bool
+    is_optional: bool = False
+    """Whether it may have ended without a log."""
 
 
 LoggedParts = Mapping[str, LoggedPart]
@@ -307,7 +309,8 @@ class StepLogSource:
 
 def _index_jobs(run: RunDocument, selected: Collection[str]) -> LoggedParts:
     jobs = (job for job in run["jobs"] if not selected or job["id"] in selected)
-    return {job["id"]: _make_part(_find_latest_attempt(job), job["status"], JOB_FINISHED) for job in jobs}
+    parts = ((job, _make_part(_find_latest_attempt(job), job["status"], JOB_FINISHED)) for job in jobs)
+    return {job["id"]: part._replace(is_optional=may_lack_log(run, job)) for job, part in parts}
 
 
 def _find_latest_attempt(job: JobDocument) -> int:
@@ -416,7 +419,7 @@ def _print_all(logs: LogSource, parts: LoggedParts, show: LogPrinter) -> None:
             for _, block in split_blocks(logs.read(name, None if part.started else part.attempt, False)):
                 show(name, block)
         except RequestRejected as error:
-            if error.exit_code not in logs.ignored_exit_codes:
+            if error.exit_code not in logs.ignored_exit_codes and not part.is_optional:
                 print_message(f"{name}: {error.message}")
                 exit_code = error.exit_code
     if exit_code:

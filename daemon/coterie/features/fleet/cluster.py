@@ -74,10 +74,10 @@ def wait_until_online(client: Client, peer: str, host: Host) -> "MemberDocument"
 
 def run_first_job(client: Client, member: "MemberDocument") -> str:
     """Return what the machine has shown. Raise UserError if it has not run a command that it should have."""
-    if "work" not in member["roles"] or not member["slots"] or member.get("paused"):
-        return "is online, but takes no jobs now"
     if member.get("draining"):
         return "is online, but drained until `coterie peer drain --end`"
+    if "work" not in member["roles"] or not member["slots"] or member.get("paused"):
+        return "is online, but takes no jobs now"
     if member["free"] <= 0:
         return "is running jobs"
     command = [sys.executable, "-P", "-m", "coterie.cli", "--socket", client.address]
