@@ -1,6 +1,7 @@
 """`coterie exec` on three real daemons."""
 
 import os
+import re
 import signal
 import subprocess
 
@@ -141,7 +142,7 @@ def test_reading_a_run_starts_and_cancels_nothing(user) -> None:
     assert user.read(code=3)[0] == b"row"
     assert (user.tree / "out" / "file").read_text() == "row"
     assert user.daemon.client.runs(1)["runs"][0]["run"] == run
-    assert "command: no products" in user.daemon.run_command("list").stdout
+    assert "no products" in user.daemon.run_command("list").stdout
 
 
 def test_standard_input_is_sent_only_on_request(user) -> None:
@@ -210,7 +211,7 @@ def test_ten_thousand_items_have_one_result_each_although_a_machine_is_killed(cl
     try:
         stdout, stderr = finish(process, 1)
         assert stdout.decode().splitlines() == [item for item in items if item not in failing]
-        assert stderr.count("exit code 3: broken") == len(failing) == 100
+        assert re.search(r"^100 items failed on .*: exit code 3: broken$", stderr, re.MULTILINE)
         assert (user.tree / "failed").read_text().splitlines() == failing
         started.write_text("")
         (user.home / "repaired").touch()

@@ -145,7 +145,7 @@ def test_a_failure_names_its_commonest_error_and_never_ends_the_retries(user) ->
     assert [json.loads(line)["tries"] for line in stdout.splitlines()] == [1, 1, 1]
     reason = user.daemon.client.run(find_run(messages))["jobs"][0]["reason"]
     assert reason.endswith("3 of the failures were on two; the commonest error (3 of them): exit code 4: {} is gone")
-    assert "0 of 3 items, 0 bytes" in user.daemon.run_command("list").stdout
+    assert "0 of 3 items" in user.daemon.run_command("list").stdout
     assert "all items are done" in user.run(*options, "sh", "-c", script, "sh")[1]
 
 

@@ -95,7 +95,7 @@ def list_states(socket: Path | None, as_json: bool) -> None:
 
 
 def _list_rows(item: "NamedStateDocument") -> list[list[str]]:
-    scope = "shared"
+    scope = "submitted runs"
     if item["repository"]:
         scope = f"{item['repository']} {item['ref'].removeprefix('refs/heads/')}"
     elif item["machine"]:
