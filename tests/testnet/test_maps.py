@@ -287,7 +287,7 @@ def test_a_rerun_that_lists_the_items_again_keeps_no_result(cluster, load, tmp_p
     assert run.rerun(failed=True, job="read").wait(WAIT_S_MAX).result() == [3, 1]
 
 
-@pytest.mark.filterwarnings("ignore:.*save may be on")
+@pytest.mark.filterwarnings("ignore:.*save may be on", "ignore:some results are only on one")  # the others are stopped
 def test_the_scrape_of_the_guide_survives_two_machines_and_repeats_only_its_failures(
     site, load, tmp_path, request
 ) -> None:
@@ -313,11 +313,11 @@ def test_the_scrape_of_the_guide_survives_two_machines_and_repeats_only_its_fail
     ]
     assert max(Counter(int(time_s / 2) for time_s in site.times).values()) <= 2 * RATE + 6
     status = survivor.run_command("status", id_).stdout
-    assert not re.search(r"^fetch \(batch .* success", status, re.MULTILINE), status
-    assert re.search(r"^fetch .*6 of 2000 items did not complete", status, re.MULTILINE), "a 429 is not the cause"
+    assert "batch" not in status
+    assert not re.search(r"failed on .*\b429\b", status), "a 429 is not the cause"
     for text in (status, format_run_report(survivor.client, run.document)):
-        assert "1,994 of 2,000 done, 6 failed" in text
-        assert f'fetch[502] "{urls[502]}": HTTPError' in text
+        assert re.search(r"1,994 of 2,000 items .*; 6 items failed", text)
+        assert re.search(rf'failed on .*: HTTPError.*\n(.*\n)*.*fetch\[502\]: "{urls[502]}"', text)
 
     site.is_repaired.set()
     site.requests.clear()

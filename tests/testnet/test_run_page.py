@@ -199,7 +199,8 @@ steps:
     run = daemon.run_command("submit", tmp_path / "map.yml", "--placement", "job", "--care", "careful").stdout.strip()
     daemon.wait_until_finished(run, RUN_S_MAX)
     script = """
-        const text = await page.getByRole("region", { name: "Maps" }).innerText();
+        const text = await page.locator(".list").innerText();
+        await page.getByText("Internal jobs and artifacts").click();
         return [text, await page.locator("#jobs .number").innerText(), await axe(page)];
     """
     text, jobs, violations = visit(daemon, chromium, f"/runs/{run}", script)

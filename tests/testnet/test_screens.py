@@ -60,7 +60,8 @@ def test_a_reader_can_recompute_the_ranking_of_a_matrix(show) -> None:
 
 def test_the_log_of_a_command_hides_how_it_was_started(show) -> None:
     show("exec -- sh -c 'echo tested >&2'")
-    log = show("logs last")
+    assert show("logs last") == "tested\n"
+    log = show("logs last --all")
     assert "| tested" in log
     assert "COTERIE_EXEC" not in log
     assert "::" not in log
@@ -80,7 +81,7 @@ def test_the_original_commands_show_the_real_machines(show) -> None:
 def test_a_failed_item_is_not_blamed_on_a_missing_checkout(show) -> None:
     show("exec --each <(echo a) -- false || true")
     log = show("logs --log-failed")
-    assert "1 failed" in log
+    assert "1 a | failed: exit code 1" in log
     assert "actions/checkout" not in log
 
 

@@ -76,7 +76,8 @@ def remove(
                 problem, "it was not removed; repeat the command, or omit --hand-over to give those files up"
             )
         request = {"member": member, "since": since, "reason": reason}
-        _print_removal(client.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S), as_json)
+        document: RemovalDocument = client.post("/v1/members/remove", request, timeout_s=REMOVAL_TIMEOUT_S)
+        _print_removal(document, as_json)
 
 
 def _print_removal(document: "RemovalDocument", as_json: bool) -> None:

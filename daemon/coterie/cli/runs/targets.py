@@ -17,6 +17,8 @@ from coterie_protocols.errors import NotFound, UserError, format_truncated_list,
 if TYPE_CHECKING:
     from typing_extensions import TypeIs
 
+    from coterie.features.exec.documents import ExecRunDocument
+
 NOT_FOUND = 5
 USAGE = 2
 MISSING_EXIT_CODES = (NOT_FOUND, DaemonNotRunning.exit_code)
@@ -155,8 +157,9 @@ def _find_in_daemon(client: Client, name: str) -> RunOrExecutionDocument:
 def _find_named_command(client: Client, name: str) -> RunDocument | None:
     """Return the latest run of `coterie exec --name`, as `coterie output` does."""
     with OptionalRoute():
-        if run := client.get("/v1/exec", name=name)["run"]:
-            return client.run(run)
+        found: ExecRunDocument = client.get("/v1/exec", name=name)
+        if found["run"]:
+            return client.run(found["run"])
     return None
 
 
