@@ -276,7 +276,7 @@ async def _publish_address_changes(components: Composition) -> None:
 async def _flush(components: Composition) -> None:
     with trio.move_on_after(components.settings.flush_timeout_s):
         await components.gossip.idle.wait()
-        await components.frames.idle.wait()
+        await components.frames.flush()
 
 
 async def _close(components: Composition) -> None:

@@ -150,8 +150,8 @@ class NetworkSettings:
     probe_timeout_s: float = 1.5
     """The ping timeout for connections that are probably dead, such as after a network change."""
     close_timeout_s: float = 3.0
-    flush_timeout_s: float = 0.5
-    """How long to wait at shutdown for queued frames and announcements to be sent."""
+    flush_timeout_s: float = 2.0
+    """How long to wait at shutdown until announcements are sent, and the peers have read all frames."""
 
     map_port: bool = True
     """Whether to request a port mapping from the gateway."""

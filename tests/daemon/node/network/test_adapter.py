@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 import trio
+import trio.testing
 
 from contracts.libp2p_node import (
     SETTINGS,
@@ -342,6 +343,20 @@ async def test_cancellation_is_prompt() -> None:
                 await trio.sleep_forever()
         assert trio.current_time() - started_at < LONG_CLOSE_SETTINGS.close_timeout_s
         await remaining.wait_until(lambda: bool(remaining.get_stimuli(PeerDisconnected)))
+
+
+async def test_shutdown_waits_until_a_busy_peer_has_read_the_last_frames() -> None:
+    async def resume_when_idle() -> None:
+        await trio.testing.wait_all_tasks_blocked(0.2)
+        remaining.delivery_enabled.set()
+
+    async with open_libp2p_node(1) as remaining, trio.open_nursery() as nursery:
+        async with open_libp2p_node(2, replace(LONG_CLOSE_SETTINGS, flush_timeout_s=60.0)) as departing:
+            await connect(remaining, departing)
+            remaining.delivery_enabled = trio.Event()
+            departing.network.post(remaining.peer, b"released")
+            nursery.start_soon(resume_when_idle)
+        assert remaining.get_frames() == [b"released"]
 
 
 async def test_shutdown_flushes_queued_frames_and_leaks_no_tasks() -> None:

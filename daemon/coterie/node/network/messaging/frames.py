@@ -53,6 +53,10 @@ OPEN_ATTEMPTS_MAX: Final = 3
 """The number of attempts per connection to open a stream before the frames are dropped."""
 
 
+class _EndOfStream(bytes):
+    """In a queue, it makes the writer close its stream, and wait until the peer has read it."""
+
+
 @dataclass(frozen=True, slots=True)
 class _FrameStream:
     """An outbound frame stream and its connection."""
@@ -111,6 +115,12 @@ class FrameProtocol:
         self._count_queued(1)
         return True
 
+    async def flush(self) -> None:
+        """Wait until each peer has read its frames. It discards what is unread when the connection is aborted."""
+        for session in self._connections:
+            self.post(session.peer, _EndOfStream())
+        await self.idle.wait()
+
     async def send_on_each(self, peer: PeerId, data: bytes) -> None:
         """Send a frame on a new stream on every connection to `peer`. Do nothing if there is only one connection."""
         self._require_size(data)
@@ -137,7 +147,11 @@ class FrameProtocol:
                     return
                 frames = _collect_batch(first, session.queued)
                 try:
-                    current = await self._write(session, current, frames)
+                    if data := [frame for frame in frames if not isinstance(frame, _EndOfStream)]:
+                        current = await self._write(session, current, data)
+                    if len(data) < len(frames) and current is not None:
+                        await self._close_gracefully(current.stream)
+                        current = None
                 finally:
                     self._count_queued(-len(frames))
         finally:
