@@ -127,7 +127,8 @@ class Addition:
 
     def _accept_invitation(self, client: Client, membership: Membership | None, contact: str) -> str:
         """Return the new peer ID. An earlier one was either never admitted, or has been removed."""
-        host, options = self._host, self._options
+        host = self._host
+        options = self._options
         self._show("joining")
         if host.facts["status"] is not None:
             host.run_coterie("down", "--socket", host.facts["socket"])

@@ -5,7 +5,7 @@ import threading
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 
-from coterie.cli.render.output import colorize, get_terminal_width, print_json, print_message
+from coterie.cli.render.output import STATUS_STYLES, colorize, get_terminal_width, print_json, print_message
 from coterie.cli.render.terminal_text import flatten_line, truncate_middle
 from coterie_protocols.errors import UserError
 
@@ -71,7 +71,7 @@ class Progress:
         self._is_drawn = True
 
     def _format(self, report: HostReport, width: int = sys.maxsize) -> str:
-        mark, color = {None: ("·", "dim"), True: ("✓", "green"), False: ("✗", "red")}[report.is_ok]
+        mark, color = STATUS_STYLES[{None: "waiting", True: "success", False: "failure"}[report.is_ok]]
         text = f"{flatten_line(report.host).ljust(max(map(len, self.reports)))}  {flatten_line(report.state)}"
         return f"{colorize(mark, color, sys.stderr)} {truncate_middle(text, width - 3)}"
 
