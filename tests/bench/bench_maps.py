@@ -53,7 +53,9 @@ def run(calls, table):
     client = Client(sys.argv[3])
     if hasattr(client, "map"):
         return client.map(calls.call, range(COUNT), table=table)
-    flow = workflow(id="flow")(lambda: task(calls.call).map(range(COUNT), table=table))
+    # Release 0.6.0 refuses an argument of more than 4 MiB, so there an earlier task returns the array.
+    make_table = (lambda: None) if table is None else task(calls.make_table)
+    flow = workflow(id="flow")(lambda: task(calls.call).map(range(COUNT), table=make_table()))
     return client.submit(flow.build(), placement="job").result()
 measure(run)
 """
