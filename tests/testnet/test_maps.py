@@ -146,6 +146,41 @@ steps:
     items: [1]
     step: {type: shell, run: "false"}
 """
+NESTED = """
+coterie: 1
+id: nested
+steps:
+  pages:
+    type: map
+    items: [[a, b, c], [], [], [d, flaky], [e], [f], [g], [h], [i, broken]]
+    max_parallel: 2
+    step:
+      type: map
+      items: ${{ item }}
+      continue_on_error: true
+      step:
+        type: process
+        function: mapped_flows:fetch
+        args: ["${{ item }}"]
+        rate: 2/s
+        retry: {max_attempts: 2}
+"""
+NESTED_FUNCTION = """
+import os, tempfile, time
+from pathlib import Path
+from coterie import File
+
+LOAD = os.urandom(8).hex()
+
+def fetch(name):
+    started_s = time.monotonic()
+    print("fetching", name)
+    if name == "broken" or (name == "flaky" and os.environ["COTERIE_ATTEMPT"] == "1"):
+        raise ValueError(name)
+    page = Path(tempfile.mkdtemp(), "page")
+    page.write_text(name)
+    return {"page": File(page), "key": os.environ["STEP_KEY"], "load": LOAD, "started_s": started_s}
+"""
 
 
 class Site(ThreadingHTTPServer):
@@ -276,6 +311,24 @@ def test_other_types_of_step_and_maps_of_maps_are_distributed(cluster, tmp_path)
     assert run.results["nested"] == [[1, 2], []]
     assert set(run.results) == {"echo", "nested"}
     assert "hunter2" not in "".join(run.logs("echo"))
+
+
+def test_a_map_of_maps_runs_from_the_queue(cluster, load, tmp_path) -> None:
+    load(NESTED_FUNCTION)
+    (tmp_path / "tree" / "flow.yml").write_text(NESTED)
+    run = Client(cluster.founder.socket).submit(tmp_path / "tree" / "flow.yml", placement="job").wait(WAIT_S_MAX)
+    assert run.document["maps"][0]["dispatcher"] == "pages--dispatch"
+    items = list(run.items("pages"))
+    assert [item.index for item in items if item.error] == [8]
+    assert "1 of 2 items did not complete: pages[8][1] (ValueError: broken)" in items[8].error
+    assert items[2].result == []
+    assert [page["page"].read_text() for page in items[3].result] == ["d", "flaky"]
+    assert items[3].result[1]["key"] == f"{run.id}/pages[3][1]"
+    loads = [item.result[0]["load"] for item in items if item.result]
+    assert len(set(loads)) < len(loads), "a worker outlives an outer item"
+    first, _, third = (page["started_s"] for page in items[0].result)
+    assert third - first > 1.5, "each of the two lanes has half of the rate"
+    assert "[3] fetching flaky" in "".join(run.logs("pages"))
 
 
 def test_a_rerun_that_lists_the_items_again_keeps_no_result(cluster, load, tmp_path) -> None:

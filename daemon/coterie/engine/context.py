@@ -114,6 +114,11 @@ class ExecutionContext:
         return values if self.index is None else {**values, "COTERIE_ITEM_INDEX": str(self.index)}
 
 
+def find_outer_index(step_id: str) -> str:
+    """Return an item's index in the outermost map, such as "3" for `fetch[3][0]`, or "" for any other step."""
+    return step_id.partition("[")[2].partition("]")[0]
+
+
 def heartbeat(text: str = "") -> None:
     """Send a heartbeat for the calling step (see `ExecutionContext.heartbeat`). Do nothing outside a step."""
     context = CONTEXT.get(None)

@@ -18,7 +18,6 @@ from coterie.engine.distributed.payload import (
 from coterie.engine.model import Json, StepSpec, WorkflowSpec, validate_inputs
 from coterie.engine.planning.plan import make_plan
 from coterie.engine.planning.spec_values import InvalidSpec
-from coterie.engine.queue.listing import get_child
 from coterie.engine.steps.factory import StepExecutorFactory
 from coterie.engine.template_checks import find_reference_problems
 from coterie.engine.templates import find_template_references
@@ -133,10 +132,11 @@ def _plan_maps(builder: JobBuilder, distribution: Distribution) -> tuple[JobBuil
     if batches_max < 1:
         maps = []
     fleets = {step.id: distribution.find_fleet(step) for step in maps}
-    queued = {step.id for step in maps if options.queue and get_child(step).type != "map"}
-    limits = {id_: MapLimits(fleet.slots, batches_max) for id_, fleet in fleets.items() if id_ not in queued}
-    queue = options.queue and replace(options.queue, maps={id_: fleets[id_] for id_ in sorted(queued)})
-    builder = replace(builder, options=replace(options, maps=limits, queue=queue), pilots_max=batches_max)
+    if options.queue is None:
+        options = replace(options, maps={id_: MapLimits(fleet.slots, batches_max) for id_, fleet in fleets.items()})
+    else:
+        options = replace(options, queue=replace(options.queue, maps=fleets))
+    builder = replace(builder, options=options, pilots_max=batches_max)
     return builder, [step.id for step in all_maps if step.id not in fleets]
 
 

@@ -37,7 +37,7 @@ async def run_step(
     observers: Sequence[ExecutionObserver] = (),
 ) -> StepReport:
     """Run the job's step. `prepare` is the execution's first command. Raise UserError if it cannot start."""
-    engine, record = _prepare_engine(work, observers)
+    engine, record = prepare_engine(work, observers)
     async with engine, engine.hosting() as host:
         if map_executor is not None:
             host.set_executor("map", map_executor(host))
@@ -48,7 +48,7 @@ async def run_step(
 
 async def run_workflow(work: JobAssignment) -> StepReport:
     """Run all steps, and store what the workflow returns. Raise UserError if it cannot start."""
-    engine, record = _prepare_engine(work, ())
+    engine, record = prepare_engine(work, ())
     steps = work.options.returned_steps if work.options else ()
     async with engine:
         result = await engine.perform(record)
@@ -66,7 +66,7 @@ def _add_warnings(report: StepReport, engine: WorkflowEngine) -> StepReport:
     return replace(report, warnings=cast("StepPrinter", engine.core.output).warnings)
 
 
-def _prepare_engine(
+def prepare_engine(
     work: JobAssignment, observers: Sequence[ExecutionObserver]
 ) -> tuple[WorkflowEngine, ExecutionRecord]:
     """Return an engine preloaded with the finished steps, and the execution to run. Raise UserError on failure."""

@@ -42,7 +42,7 @@ class _ItemLister(MapExecutor):
         return [expansion.items, call.config.max_parallel]
 
 
-class _BatchExpander(MapExecutor):
+class FixedExpander(MapExecutor):
     """Gives the outermost map its items without evaluating them again."""
 
     def __init__(self, items: list[Json], services: Services) -> None:
@@ -105,7 +105,7 @@ async def _run_items(work: JobAssignment, batch: Batch) -> StepReport:
     steps = tuple(replace(step, config=config, if_="") if other is step else other for other in work.spec.steps)
     # Idempotency keys begin with the execution's ID, which must therefore be the same in reruns.
     part = replace(work, spec=replace(work.spec, steps=steps), run=work.env[FIRST_RUN_VARIABLE])
-    expander = partial(_BatchExpander, list(batch.pending.values()))
+    expander = partial(FixedExpander, list(batch.pending.values()))
     report = await run_step(part, expander, prepare, [ItemRecorder(batch.journal)])
     return StepReport(report.state, error=report.error)
 

@@ -77,6 +77,12 @@ class ExecutionHost:
         """Use another executor than the registered one for a step type."""
         self._executors[type_] = executor
 
+    def share_resources(self, core: EngineCore, submissions: Submissions) -> "ExecutionHost":
+        """Return a host for another engine that uses this one's workers. It must not outlive this host."""
+        host = ExecutionHost(core, self.tasks, submissions, self._watchdog)
+        host._resources = self._resources
+        return host
+
     def is_wait_only(self, step_type: str) -> bool:
         """Return whether steps of this type only wait, and so need no slot."""
         return self.get_executor(step_type).waits

@@ -12,7 +12,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from coterie.engine.context import CONTEXT, ExecutionContext
+from coterie.engine.context import CONTEXT, ExecutionContext, find_outer_index
 from coterie.engine.error_classes import ConfigurationFailure
 
 OUTBOX_VARIABLE: Final = "COTERIE_ENGINE_OUTBOX"
@@ -135,7 +135,8 @@ def file_to_json(file: File) -> object:
 
 
 def _locate_outbox() -> Path:
-    return Path(os.environ[OUTBOX_VARIABLE].replace(INDEX_PLACEHOLDER, os.environ.get("COTERIE_ITEM_INDEX", "")))
+    index = find_outer_index(os.environ.get("COTERIE_STEP_ID", ""))
+    return Path(os.environ[OUTBOX_VARIABLE].replace(INDEX_PLACEHOLDER, index))
 
 
 def _copy_to_outbox(path: Path) -> Reference:

@@ -54,7 +54,7 @@ class _LaneServer(MapExecutor):
         self._warnings = printer.warnings
         work = self._work
         workspaces = Workspaces(work.checkout, work.temporary, self._settings["items_at_once"])
-        calls = ItemCalls(host, host.submissions.live[call.context.execution_id], work.step, work.outbox, workspaces)
+        calls = ItemCalls(host, host.submissions.live[call.context.execution_id], work, workspaces)
         printer.label_line = calls.label_line
         control = Connection(self._address)
         try:

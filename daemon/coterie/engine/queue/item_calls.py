@@ -9,6 +9,8 @@ from typing import cast
 
 import anyio
 
+from coterie.engine.context import find_outer_index
+from coterie.engine.distributed.job import JobAssignment
 from coterie.engine.executor.clock import MS
 from coterie.engine.executor.host import ExecutionHost
 from coterie.engine.executor.pacing import Pacer
@@ -19,6 +21,7 @@ from coterie.engine.functions.objects import STORED, read_stored
 from coterie.engine.functions.worker_pool import FunctionWorkerPool
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.queue.earlier_errors import decode_errors, encode_error
+from coterie.engine.queue.nested_maps import run_nested_map
 from coterie.engine.queue.workspaces import Workspaces
 from coterie.engine.steps.process import ProcessExecutor
 from coterie.engine.templates import is_fixed
@@ -56,30 +59,29 @@ class FailedTry:
 
 
 class ItemCalls:
-    """The map `step` of the execution `live` must be running, and must not have expanded.
+    """The map of `work` in the execution `live` must be running, and must not have expanded.
 
     The methods that load or run something need a workspace.
     """
 
-    def __init__(
-        self, host: ExecutionHost, live: ExecutionState, step: str, outbox: Path, workspaces: Workspaces
-    ) -> None:
+    def __init__(self, host: ExecutionHost, live: ExecutionState, work: JobAssignment, workspaces: Workspaces) -> None:
         host.submissions.directories = self.workspaces = workspaces
         self._host = host
         self._live = live
-        self._outbox = str(outbox)
+        self._work = work
         self._first = len(live.spec.steps)
         self._items: list[Json] = [None] * ITEMS_MAX
         """Only those that are running are set."""
         self._ends: dict[int, anyio.Event] = {}
         live.pacer = _LedgersPace(is_batch=True)
-        live.steps.expand(live.steps.position(step), self._first, self._items)
+        live.steps.expand(live.steps.position(work.step), self._first, self._items)
         child = live.steps.spec(self._first)
+        self._is_nested = child.type == "map"
         self.is_paced = bool(child.rate or child.host_rate)
         self._can_load = child.type == "process" and "function" in child.config and is_fixed(child.config)
 
     def label_line(self, step: str) -> str:
-        return format_label(self._live.steps.position(step) - self._first)
+        return format_label(int(find_outer_index(step)))
 
     async def ensure_worker(self) -> bool:
         """Load the function in a new worker unless one is idle, and return whether that was so. Raise StepFailed."""
@@ -97,7 +99,7 @@ class ItemCalls:
             await self._ends[index].wait()
         self._ends[index] = anyio.Event()
         try:
-            yield Path(self._outbox.replace(INDEX_PLACEHOLDER, str(index)))
+            yield Path(str(self._work.outbox).replace(INDEX_PLACEHOLDER, str(index)))
         finally:
             self._items[index] = None
             self._ends.pop(index).set()
@@ -109,8 +111,10 @@ class ItemCalls:
             item = json.loads(await anyio.to_thread.run_sync(read_stored, *item[STORED]))
         self._items[attempt.position] = item
         try:
+            if self._is_nested:
+                return await run_nested_map(self._work, self._host, attempt.position, item)
             return await self._run_attempt(attempt)
-        except StepFailed as error:  # from its condition or its result, so a retry would not help
+        except StepFailed as error:  # from its condition, its result or its inner items, so a retry would not help
             return FailedTry(self._host.core.classify(error))
 
     async def _run_attempt(self, attempt: ItemTry) -> bytes | FailedTry:
@@ -130,7 +134,7 @@ class ItemCalls:
             del live.running[position], live.first_attempt_ms[position]
         if isinstance(result, AttemptFailed):
             return self._describe_failure(running, result)
-        assert isinstance(result, AttemptReturned), "a nested map stays in batches"
+        assert isinstance(result, AttemptReturned), "only a map expands"
         return live.results.serialize(result.value)
 
     def _describe_failure(self, running: RunningStep, result: AttemptFailed) -> FailedTry:

@@ -7,6 +7,7 @@ from contextlib import closing
 from typing import Any, Final, cast
 from zipfile import ZipFile
 
+from coterie.engine.distributed.payload import iter_with_nested
 from coterie.engine.functions.messages import encode_json_bytes
 from coterie.engine.functions.stored_values import ValueStore
 from coterie.engine.model import Json, StepSpec
@@ -24,6 +25,9 @@ def get_child(step: StepSpec) -> StepSpec:
 
 
 def build_plan(child: StepSpec, total: int, max_parallel: int, fleet: Fleet, *, is_at_most_once: bool) -> Plan:
+    _, *inner_steps = iter_with_nested(child)
+    if any(step.rate or step.host_rate for step in inner_steps):  # see nested_maps.py
+        max_parallel = max_parallel or fleet.slots
     return Plan(
         total=total,
         jobs=min(max_parallel, total),
