@@ -19,21 +19,11 @@ from coterie.cluster.members.views import FormerMemberView, InviteView, MemberVi
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
 from coterie.cluster.runs.steps import strip_summaries
+from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.cluster.shared_blobs import SharedBlobs
+from coterie.cluster.status_views import ClockView, IsolationView, StatusView, VerifyView
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.cluster.views import (
-    ArtifactView,
-    ClockView,
-    CopiesView,
-    EnvironmentView,
-    IsolationView,
-    JobStepsView,
-    JobView,
-    RunView,
-    StatusView,
-    ValueView,
-    VerifyView,
-)
+from coterie.cluster.views import ArtifactView, CopiesView, JobStepsView, JobView, RunView
 from coterie.features.dashboard.dashboard import Dashboard
 from coterie.features.dashboard.routes import add_dashboard_routes
 from coterie.features.migration.routes import add_migration_routes

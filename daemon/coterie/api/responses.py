@@ -1,6 +1,6 @@
 """JSON responses, serialized directly from dataclasses. The `schema` field identifies the type of a document.
 
-Most views are defined in `coterie.cluster.views`, `coterie.cluster.triggers.views` and `coterie.engine.service.views`.
+Most views are defined in the `views` modules of `coterie.cluster` and `coterie.engine.service`.
 """
 
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ from typing import Literal
 from pydantic_core import to_json
 from starlette.responses import Response
 
-from coterie.cluster.views import IsolationView
+from coterie.cluster.status_views import IsolationView
 
 
 @dataclass(frozen=True, slots=True)

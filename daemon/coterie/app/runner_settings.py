@@ -32,7 +32,7 @@ from coterie.system.locations import get_home_dir, get_user_homes
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:  # local runs import this module, and these are slow to import
-    from coterie.cluster.views import IsolationView
+    from coterie.cluster.status_views import IsolationView
     from coterie.settings.declarations import CoreSettings
     from coterie.settings.settings import Settings
 
@@ -130,7 +130,7 @@ def build_isolation_view(
     isolation: Isolation, strict: Isolation | StrictUnavailable | None, slots: int
 ) -> "IsolationView":
     """Describe the isolation for the control API. No problem is reported for a machine without slots."""
-    from coterie.cluster.views import IsolationView
+    from coterie.cluster.status_views import IsolationView
 
     level = isolation.level if isolation.accepts_jobs else "none"
     meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"

@@ -38,21 +38,12 @@ from coterie.cluster.runs.source_trees import store_source
 from coterie.cluster.runs.steps import fetch_run_steps, strip_summaries
 from coterie.cluster.runs.submission import Submitter, require_capacity
 from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.status_views import ClockView, IsolationView, KeptView, StatusView, VerifyView
 from coterie.cluster.store_verification import verify, verify_blobs
 from coterie.cluster.tasks.tasks import get_task_status
 from coterie.cluster.tasks.views import TaskStatus
 from coterie.cluster.view_builders import add_address_book_data, build_clock_view, build_member_view, build_run_view
-from coterie.cluster.views import (
-    ArtifactView,
-    ClockView,
-    CopiesView,
-    IsolationView,
-    JobStepsView,
-    KeptView,
-    RunView,
-    StatusView,
-    VerifyView,
-)
+from coterie.cluster.views import ArtifactView, CopiesView, JobStepsView, RunView
 from coterie.formats.artifact_file import compute_artifact_id
 from coterie.formats.short_names import parse_run_name
 from coterie.node.peer.peer import Peer

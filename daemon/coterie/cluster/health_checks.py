@@ -18,9 +18,10 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import MemberView
 from coterie.cluster.secrets.protection import is_restrictive
 from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.views import EnvironmentView, ValueView
+from coterie.cluster.status_views import ClockView, IsolationView, StatusView
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, StatusView, ValueView
 from coterie.formats.findings import group_findings, identify_cause
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.formats.releases import RELEASES_WITHOUT_QUEUE

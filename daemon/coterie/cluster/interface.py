@@ -10,19 +10,9 @@ from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import KeptRunView
-from coterie.cluster.views import (
-    ArtifactView,
-    ClockView,
-    CopiesView,
-    EnvironmentView,
-    IsolationView,
-    JobStepsView,
-    MapView,
-    RunView,
-    StatusView,
-    ValueView,
-    VerifyView,
-)
+from coterie.cluster.secrets.views import EnvironmentView, ValueView
+from coterie.cluster.status_views import ClockView, IsolationView, StatusView, VerifyView
+from coterie.cluster.views import ArtifactView, CopiesView, JobStepsView, MapView, RunView
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.scheduling.runs.run import Run
 

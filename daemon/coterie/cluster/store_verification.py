@@ -4,7 +4,7 @@ from typing import Final
 
 import trio
 
-from coterie.cluster.views import VerifyView
+from coterie.cluster.status_views import VerifyView
 from coterie.node.ports.blobs import Blobs
 from coterie.node.ports.events import Store
 from coterie.node.transfer.blob_fetcher import BlobFetcher

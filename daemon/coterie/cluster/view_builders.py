@@ -29,7 +29,8 @@ from coterie.cluster.runs.commands import is_command
 from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.job_names import name_tasks
 from coterie.cluster.runs.reuse import describe_reuse
-from coterie.cluster.views import RUN_CHARS_SHOWN, AttemptView, ClockView, JobStatus, JobView, PersonView, RunView
+from coterie.cluster.status_views import ClockView
+from coterie.cluster.views import RUN_CHARS_SHOWN, AttemptView, JobStatus, JobView, PersonView, RunView
 from coterie.formats.short_names import match_named_jobs
 from coterie.node.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms

@@ -9,7 +9,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.overview import OverviewQueries, OverviewService
 from coterie.cluster.overview.run_index import RunFilter
 from coterie.cluster.requests import RerunRequest
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.errors import NotFound
 from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_view
 from support.fake_overview import FakeOverview

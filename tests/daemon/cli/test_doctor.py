@@ -10,7 +10,7 @@ import pytest
 from contracts.event_factory import make_history
 from coterie.cli.admin.doctor_checks import _check_settings
 from coterie.cli.admin.doctor_machine import Check, check_data_dir, check_runner_programs, check_toolchains
-from coterie.cluster.views import IsolationView
+from coterie.cluster.status_views import IsolationView
 from coterie.node.network.identity_file import create_identity
 from coterie.node.store.sqlite import SqliteStore
 from coterie.settings.github_setting import GitHubConfig

@@ -9,7 +9,7 @@ from coterie.cli.render.formatting import format_state_line
 from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.members.views import FormerMemberView
 from coterie.cluster.overview.views import RunRow
-from coterie.cluster.views import EnvironmentView, ValueView
+from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.features.monitoring.notifications.notification import FailedJob
 from support.cli_runner import Cli
 from support.fake_daemon import OTHER, PEER, RUN, T0, FakeDaemon, make_job_view, make_run_view

@@ -22,7 +22,8 @@ from coterie.cli.workflow.typed_values import prompt_form
 from coterie.client.calls import connection
 from coterie.cluster.audit_log import JobAuditLog, ServedJob
 from coterie.cluster.members.views import FormerMemberView
-from coterie.cluster.views import EnvironmentView, JobStepsView, StepView
+from coterie.cluster.secrets.views import EnvironmentView
+from coterie.cluster.views import JobStepsView, StepView
 from coterie.features.dashboard.dashboard import Dashboard
 from coterie_protocols.scheduling.tasks.step_records import Annotation
 from support.cli_runner import CliResult, open_cli, run_command

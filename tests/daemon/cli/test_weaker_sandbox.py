@@ -14,7 +14,7 @@ import pytest
 from coterie.app.install.paths import ServicePaths
 from coterie.client.calls.client import Client
 from coterie.cluster.health_checks import check_isolation
-from coterie.cluster.views import IsolationView, StatusView
+from coterie.cluster.status_views import IsolationView, StatusView
 from coterie_protocols.errors import TryLater
 from support.cli_runner import Cli
 from support.fake_daemon import FakeDaemon

@@ -9,7 +9,7 @@ from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.requests import RegisterRequest, RerunRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.value_store import ValueStores
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import NotAllowed, NotFound, UserError

@@ -12,8 +12,9 @@ from coterie.cli.runs.explain import explain_run
 from coterie.cluster.health_checks import HealthChecks, check_isolation
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
+from coterie.cluster.secrets.views import EnvironmentView
+from coterie.cluster.status_views import IsolationView
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
-from coterie.cluster.views import EnvironmentView, IsolationView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
 from coterie_protocols.errors import TryLater, UserError

@@ -12,7 +12,8 @@ from trio.testing import MockClock
 from coterie.api.routes.secrets import add_environment_routes
 from coterie.api.routing import Routes
 from coterie.cluster.requests import RerunRequest
-from coterie.cluster.views import EnvironmentView, RunView
+from coterie.cluster.secrets.views import EnvironmentView
+from coterie.cluster.views import RunView
 from coterie_protocols.clock.people import Person
 from coterie_protocols.stimuli import TaskResult
 from daemon.cluster.test_shared_values import ADMIN, PUSH, WORKER, Member, Team

@@ -9,7 +9,7 @@ from trio.testing import MockClock
 
 from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.secrets.clone_rules import find_exposed_origin
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, derive_watched_id
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules

@@ -15,7 +15,7 @@ from coterie.cluster.debugging.paused_jobs import PausedJobs
 from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.formats.debug_protocol import Data, DebugChannel, Describe, OpenShell, Pause, Request, RunCommand
 from coterie.node.store.blobs import BlobStore

@@ -10,7 +10,7 @@ from coterie.cluster.overview.insights.flaky_tests import RUNS_COMPARED_MAX
 from coterie.cluster.overview.insights.timings import JobTimes, build_sample
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.node.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Rerun, RunFacts, RunId, Status, Submit

@@ -14,7 +14,7 @@ from coterie.cli.runs.status import print_run, should_suggest_rerun
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.finality import deployment_order

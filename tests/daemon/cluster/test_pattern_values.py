@@ -15,7 +15,7 @@ from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.secrets.repository_owners import confirm_owner, record_owner
 from coterie.cluster.secrets.value_store import ValueStores
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.forge.sync.renames import list_rename_problems
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import IMAGE_PLANNING_LABEL

@@ -12,7 +12,7 @@ from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.reruns import SecretsMissing
 from coterie.cluster.secrets import value_store
 from coterie.cluster.secrets.job_values import JobValueResolver
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid

@@ -8,7 +8,7 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.cluster.repository_records import save_repository
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.run_metadata import RunMetadata

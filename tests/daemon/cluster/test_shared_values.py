@@ -23,7 +23,7 @@ from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import TAKEOVER_S, SharedStore
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.clock.ops import Note, RunId
 from coterie_protocols.clock.provenance import Provenance

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.scheduling.finality.quorum import Quorum
 from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata

@@ -45,7 +45,7 @@ from coterie.api.routing import DASHBOARD, LINK, READER, WRITER, Api, Routes
 from coterie.api.services import ApiServices
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.api.uploads import Uploads
-from coterie.cluster import views
+from coterie.cluster import status_views, views
 from coterie.cluster.diagnosis.internals import ClockLogView, RankingView
 from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.interface import Daemon
@@ -146,7 +146,7 @@ def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads) -> 
 
 def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
     @routes.get("/v1/status", DASHBOARD)
-    async def status() -> views.StatusView:
+    async def status() -> status_views.StatusView:
         """Return a summary of the daemon's state."""
         return daemon.get_status()
 
@@ -156,7 +156,7 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
         return MembersView(daemon.list_members(), daemon.list_overused_invitations(), daemon.list_former_members())
 
     @routes.get("/v1/clock", DASHBOARD)
-    async def clock() -> views.ClockView:
+    async def clock() -> status_views.ClockView:
         """Return the heads, frontier and digest of the Merkle clock."""
         return daemon.get_clock()
 
@@ -253,7 +253,7 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
         return daemon.invite(body.roles, labels, body.uses, body.valid_s, contact=body.contact)
 
     @routes.post("/v1/store/verify")
-    async def verify() -> views.VerifyView:
+    async def verify() -> status_views.VerifyView:
         """Verify every stored event, rebuild the derived state and compare the digests."""
         return await daemon.verify()
 

@@ -14,7 +14,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.protection import ProtectionView, build_protection_view
 from coterie.cluster.secrets.shared_service import ScopedView, SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
-from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
+from coterie.cluster.secrets.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
 from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE

@@ -8,8 +8,8 @@ import trio
 
 from coterie.cluster.diagnosis.rule_support import describe_ignored_patterns, describe_ignored_rules
 from coterie.cluster.secrets.environment_store import EnvironmentStore
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
-from coterie.cluster.views import EnvironmentView
 from coterie.cluster.workflow_modes import require_running_here
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import TaskSpec

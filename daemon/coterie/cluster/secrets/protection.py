@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from coterie.cluster.views import EnvironmentView, ValueView
+from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.secrets.value_scopes import contains_scope, rank_scope
 

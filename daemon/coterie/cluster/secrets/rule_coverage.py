@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie_protocols.errors import UserError
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules

@@ -25,7 +25,7 @@ from coterie.cluster.secrets.rule_coverage import (
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ValueKind
 from coterie.cluster.secrets.value_store import ValueStore, ValueStores
-from coterie.cluster.views import EnvironmentView, ValueView
+from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.node.interface import Node
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError

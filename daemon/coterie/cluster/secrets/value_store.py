@@ -23,7 +23,7 @@ from coterie.cluster.secrets.value_file import (
     read_values,
     to_document,
 )
-from coterie.cluster.views import ValueView
+from coterie.cluster.secrets.views import ValueView
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotFound, UserError

@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import quote
 
 from coterie.cluster.secrets.shared_service import SharedValueService
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, is_denied
 from coterie.forge.hosts import Host

@@ -8,7 +8,7 @@ from trio.testing import MockClock
 
 from coterie.cluster.diagnosis.images import describe_task_images, explain_unused_image
 from coterie.cluster.diagnosis.scheduling import find_rejections
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.features.images.manifest import Manifest
 from coterie.features.images.service import ImageService, ImagesView
 from coterie_protocols.clock.ops import Note

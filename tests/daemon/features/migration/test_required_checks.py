@@ -6,7 +6,7 @@ from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.approvals import decide_approvals
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.features.migration.service import MigrationService
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.wanted import compute_wanted

@@ -15,8 +15,9 @@ from coterie.cli.render.run_list import describe_row
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.links import RunLinks
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.cluster.triggers.launcher import WorkflowLauncher
-from coterie.cluster.views import EnvironmentView, RunView
+from coterie.cluster.views import RunView
 from coterie.features.people import comment_commands
 from coterie.features.people.comment_commands import COMMANDS_PER_POLL_MAX, FLOOD_RESERVED_WRITES
 from coterie.features.people.comments import AGE_MS_MAX

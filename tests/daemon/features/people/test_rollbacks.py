@@ -5,7 +5,7 @@ import pytest
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from daemon.features.people.test_people import DEPLOY, World, github, world  # noqa: F401
 from daemon.forge.sync.test_added_on_github import wait_until
 from support.repository_harness import WORKFLOWS_DIR

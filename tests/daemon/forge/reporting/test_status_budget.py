@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from coterie.cluster.runs.approvals import decide_approvals
-from coterie.cluster.views import EnvironmentView
+from coterie.cluster.secrets.views import EnvironmentView
 from coterie.forge.client.api import GitHubApi, http_client
 from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import parse_host
