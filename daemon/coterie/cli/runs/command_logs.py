@@ -15,6 +15,7 @@ from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.item_logs import ItemLine, parse_item_line
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie_protocols.bounded_cache import BoundedCache
+from coterie_protocols.errors import NotFound
 from coterie_protocols.names import name_pilots
 
 LABEL_CHARS_MAX: Final = 32
@@ -29,10 +30,15 @@ def list_working_jobs(run: RunDocument) -> list[JobDocument]:
     return [job for job in run["jobs"] if entry is None or job["job"] == name_pilots(entry["dispatcher"])]
 
 
-def may_lack_log(run: RunDocument, job: JobDocument) -> bool:
-    """A pilot can be dismissed before it has opened a log. The result of one that had a log names it."""
+def may_lack_log(run: RunDocument, job: JobDocument, error: RequestRejected) -> bool:
+    """A pilot can be dismissed before it has opened a log. The result of one that had a log names it.
+
+    A lost attempt has no result. It may have been a claim that never started, which only its machine can tell.
+    """
     is_pilot = any(job["job"] == name_pilots(entry.get("dispatcher", "")) for entry in run.get("maps", ()))
-    return is_pilot and not job["log"] and all(attempt["status"] != "lost" for attempt in job["attempts"])
+    if not is_pilot or job["log"]:
+        return False
+    return error.code == NotFound.code or all(attempt["status"] != "lost" for attempt in job["attempts"])
 
 
 class LogFilter:
@@ -112,7 +118,7 @@ class WorkLogs:
             chunks = self._client.log(self._run["run"], job["id"], attempt["attempt"], False)
             yield from (block for _, block in split_blocks(chunks))
         except RequestRejected as error:
-            if attempt["status"] == "released" or may_lack_log(self._run, job):
+            if attempt["status"] == "released" or may_lack_log(self._run, job, error):
                 self._doubts[machine] = error
                 return
             self._errors[machine] = error

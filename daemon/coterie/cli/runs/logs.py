@@ -1,8 +1,8 @@
 """`coterie workflow logs` and `summary`: the output and step summaries of runs and executions."""
 
 import threading
-from collections.abc import Collection, Container, Iterable, Iterator, Mapping
-from functools import cache
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
+from functools import cache, partial
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
@@ -218,8 +218,8 @@ class LoggedPart(NamedTuple):
     attempt: int
     started: bool
     finished: bool
-    is_optional: bool = False
-    """Whether it may have ended without a log."""
+    may_lack_log: Callable[[RequestRejected], bool] = lambda _: False
+    """Whether an error only means that it has ended without a log."""
 
 
 LoggedParts = Mapping[str, LoggedPart]
@@ -310,7 +310,7 @@ class StepLogSource:
 def _index_jobs(run: RunDocument, selected: Collection[str]) -> LoggedParts:
     jobs = (job for job in run["jobs"] if not selected or job["id"] in selected)
     parts = ((job, _make_part(_find_latest_attempt(job), job["status"], JOB_FINISHED)) for job in jobs)
-    return {job["id"]: part._replace(is_optional=may_lack_log(run, job)) for job, part in parts}
+    return {job["id"]: part._replace(may_lack_log=partial(may_lack_log, run, job)) for job, part in parts}
 
 
 def _find_latest_attempt(job: JobDocument) -> int:
@@ -419,7 +419,7 @@ def _print_all(logs: LogSource, parts: LoggedParts, show: LogPrinter) -> None:
             for _, block in split_blocks(logs.read(name, None if part.started else part.attempt, False)):
                 show(name, block)
         except RequestRejected as error:
-            if error.exit_code not in logs.ignored_exit_codes and not part.is_optional:
+            if error.exit_code not in logs.ignored_exit_codes and not part.may_lack_log(error):
                 print_message(f"{name}: {error.message}")
                 exit_code = error.exit_code
     if exit_code:
