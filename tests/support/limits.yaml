@@ -52,6 +52,7 @@ Distributed maps and `coterie exec`:
     Consecutive failures of a machine that succeed elsewhere, after which a list sets it aside
   coterie.features.items.ledger.machines:ASIDE_S_MIN: Time for which it is first set aside
   coterie.features.items.ledger.machines:ASIDE_S_MAX: Time to which that doubles
+  coterie.features.items.download_archive:FILES_MAX: Files in the dashboard's download of a list
   coterie.features.items.journal.journal:NOTICES_MAX: Warnings of a list
   coterie.features.exec.artifact_parts:PARTS_MAX:
     Parts of one command's output, and of its `--stdin`. Each has the size of the setting `blob_bytes_max`.

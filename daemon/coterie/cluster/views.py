@@ -174,6 +174,8 @@ class MapView:
     machines: tuple[MapMachineView, ...] = ()
     history: tuple[tuple[int, int], ...] = ()
     """Times in Unix milliseconds, each with the number of items that had finished."""
+    has_outputs: bool = False
+    """Whether the command has output directories."""
 
 
 @dataclass(frozen=True, slots=True)

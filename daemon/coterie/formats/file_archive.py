@@ -153,14 +153,8 @@ def add_entry(archive: ZipFile, entry: FileEntry, content: IO[bytes] | None, suf
 
     Raise UnreadableContent unless `content` has exactly `entry.size` bytes, and another OSError if writing fails.
     """
-    seconds, nanoseconds = divmod(entry.mtime_ns, _NS_PER_S)
-    zip_time = time.gmtime(min(max(seconds, _ZIP_TIME_S_MIN), _ZIP_TIME_S_MAX))[:6]
-    info = ZipInfo(f"{FILES_DIR}/{escape_name(entry.name)}{suffix}", zip_time)
-    info.external_attr = entry.mode << 16
-    metadata = _METADATA.pack(_EXTRA_VERSION, entry.mode, seconds, nanoseconds) + os.fsencode(entry.name)
-    info.extra = _EXTRA_HEADER.pack(_EXTRA_ID, len(metadata)) + metadata
+    info = build_info(entry, suffix)
     if entry.is_directory:
-        info.filename += "/"
         archive.writestr(info, b"")
         return
     assert content is not None, "a file has content"
@@ -173,17 +167,34 @@ def add_entry(archive: ZipFile, entry: FileEntry, content: IO[bytes] | None, suf
         raise
 
 
+def build_info(entry: FileEntry, suffix: str = "") -> ZipInfo:
+    seconds, nanoseconds = divmod(entry.mtime_ns, _NS_PER_S)
+    zip_time = time.gmtime(min(max(seconds, _ZIP_TIME_S_MIN), _ZIP_TIME_S_MAX))[:6]
+    info = ZipInfo(f"{FILES_DIR}/{escape_name(entry.name)}{suffix}", zip_time)
+    info.external_attr = entry.mode << 16
+    metadata = _METADATA.pack(_EXTRA_VERSION, entry.mode, seconds, nanoseconds) + os.fsencode(entry.name)
+    info.extra = _EXTRA_HEADER.pack(_EXTRA_ID, len(metadata)) + metadata
+    info.file_size = entry.size
+    if entry.is_directory:
+        info.filename += "/"
+    return info
+
+
 def add_member(archive: ZipFile, info: ZipInfo, chunks: Iterator[bytes], size: int) -> None:
     """Write a member of `size` bytes, and deflate it only if that shrinks a sample."""
     first = next(chunks, b"")
     info.file_size = size  # it determines whether the member needs ZIP64
     if _is_compressible(first):
-        info.compress_type = ZIP_DEFLATED
-        setattr(info, "_compresslevel", _DEFLATE_LEVEL)  # noqa: B010 - it has a public name only since Python 3.13
+        deflate(info)
     with archive.open(info, "w") as member:
         member.write(first)
         for chunk in chunks:
             member.write(chunk)
+
+
+def deflate(info: ZipInfo) -> None:
+    info.compress_type = ZIP_DEFLATED
+    setattr(info, "_compresslevel", _DEFLATE_LEVEL)  # noqa: B010 - it has a public name only since Python 3.13
 
 
 def _is_compressible(chunk: bytes) -> bool:

@@ -82,6 +82,7 @@ class BatchProgress:
     """Times in Unix milliseconds, each with the number of items that had finished."""
     current: tuple[tuple[str, NamedItem], ...] = ()
     """Some items in progress, with their machines. Their text is not masked, so no view of a run has them."""
+    has_outputs: bool = False
 
     def encode_output(self, chars_max: int) -> str:
         """Shorten the longest lists until the JSON fits."""

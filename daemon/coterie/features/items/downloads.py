@@ -1,19 +1,21 @@
-"""Gives the owner's browser the standard output of a list as one file, and the details of a failed item."""
+"""Gives the owner's browser the output of a list as one file, and the details of a failed item."""
 
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Iterator
 from contextlib import aclosing, asynccontextmanager, closing
 from dataclasses import dataclass
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, Final, Literal, cast
 
 import trio
 
+from coterie.cluster.runs.commands import is_command
+from coterie.features.items.download_archive import iter_archive
 from coterie.features.items.journal.journal import ANY_WRITER, Cursor
 from coterie.features.items.reader import ResultReader
 from coterie.formats.lists import reading
+from coterie.formats.lists.records import Record
 from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.names import Cid
 from coterie_protocols.scheduling.runs.run import Run
@@ -74,32 +76,47 @@ class ListDownloads:
         return FailedItemView(item, row.machine, row.tries, error, stdout_text, row.stdout_size, row.stderr_tail)
 
     @asynccontextmanager
-    async def open_output(self, separator: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-        """Yield the output of the items that have succeeded, in the order of the list, each followed by `separator`."""
+    async def open_output(self, *, with_files: bool) -> AsyncGenerator[AsyncIterator[bytes]]:
+        """Yield the output of the items that have succeeded, in the order of the list, or a zip file that has it."""
 
         async def stream(chunks: Iterator[bytes]) -> AsyncGenerator[bytes]:
-            while chunk := await trio.to_thread.run_sync(next, chunks, b""):
+            while chunk := await trio.to_thread.run_sync(_gather, chunks):
                 yield chunk
 
-        with closing(self._iter_output(separator)) as chunks:
+        with closing(self._iter_output(with_files)) as chunks:
             async with aclosing(stream(chunks)) as source:
                 yield source
 
-    def _iter_output(self, separator: bytes) -> Generator[bytes]:
+    def _iter_output(self, with_files: bool) -> Generator[bytes]:
+        with closing(self._iter_records()) as records, closing(reading.OutputReader(self, self.scratch)) as outputs:
+            if with_files:
+                with TemporaryFile(dir=self.scratch) as stdout:
+                    yield from iter_archive(records, outputs, stdout)
+                return
+            separator = b"" if is_command(self.run) else b"\n"
+            for record in records:
+                if not record.row.error:
+                    yield from outputs.iter_stdout(record)
+                    yield separator
+
+    def _iter_records(self) -> Generator[Record]:
         """An error aborts the download, so a browser never takes a part for the whole."""
-        pending = bytearray()
-        with TemporaryFile(dir=self.scratch) as spool, closing(reading.OutputReader(self, self.scratch)) as outputs:
+        with TemporaryFile(dir=self.scratch) as spool:
             results = reading.ListReader(self, spool, lambda _: None)
             for records in results.iter_rest():
                 if not results.header["is_final"]:
                     raise TryLater("the list has not finished", "download its output when it has")
-                for record in (record for record in records if not record.row.error):
-                    for chunk in chain(outputs.iter_stdout(record), [separator]):
-                        pending += chunk
-                        if len(pending) >= CHUNK_BYTES:
-                            yield bytes(pending)
-                            pending.clear()
+                yield from records
             passed = results.order.passed_count if results.order else 0
             if passed < results.header["done"] + results.header["failed"]:
                 raise TryLater("some of the list's results are unavailable", "start the machines that have them")
-        yield bytes(pending)
+
+
+def _gather(chunks: Iterator[bytes]) -> bytes:
+    """Join small chunks, because each trip to a thread costs more than an item. Return nothing only at the end."""
+    pending = bytearray()
+    for chunk in chunks:
+        pending += chunk
+        if len(pending) >= CHUNK_BYTES:
+            break
+    return bytes(pending)

@@ -14,7 +14,6 @@ from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.api.routing import DASHBOARD
 from coterie.api.streams import StreamResponse
 from coterie.cluster.repair.exchange import RepairClient
-from coterie.cluster.runs.commands import is_command
 from coterie.cluster.shared_blobs import parse_user_cid
 from coterie.features.host import FeatureHost, ListResults
 from coterie.features.items.dispatcher.job import DispatcherJobs
@@ -116,11 +115,13 @@ def _add_routes(host: FeatureHost, reader: ResultReader) -> None:
         return ListDownloads(reader, _get_list(host.node, run, job), job, host.settings.data_dir)
 
     @routes.get("/v1/lists/{run}/{job}/output", DASHBOARD, media_type=_BYTES, tags=["exec"])
-    async def download_list_output(run: str, job: str) -> StreamResponse:
-        """Download the standard output of the successful items of an ended list, or a map's results as JSON lines."""
-        downloads = open_downloads(run, job)
-        separator = b"" if is_command(downloads.run) else b"\n"
-        return StreamResponse(partial(downloads.open_output, separator), _BYTES, {"content-disposition": "attachment"})
+    async def download_list_output(run: str, job: str, files: bool = False) -> StreamResponse:
+        """Download the standard output of the successful items of an ended list, or a map's results as JSON lines.
+
+        With `files`, return a zip file that has that as `stdout/data`, and the items' files below `files/`.
+        """
+        open_output = partial(open_downloads(run, job).open_output, with_files=files)
+        return StreamResponse(open_output, _BYTES, {"content-disposition": "attachment"})
 
     @routes.get("/v1/lists/{run}/{job}/failures/{record}", DASHBOARD, tags=["exec"])
     async def get_failed_item(run: str, job: str, record: Annotated[int, PathParameter(ge=0)]) -> FailedItemView:

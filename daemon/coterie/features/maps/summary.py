@@ -114,6 +114,7 @@ def _summarize_queue(job: JobView, pilots: Sequence[JobView], report: BatchProgr
         errors=report.errors,
         machines=tuple(_describe_machine(share, is_running=job.status == "running") for share in report.machines),
         history=report.history,
+        has_outputs=report.has_outputs,
     )
 
 

@@ -72,6 +72,8 @@ class Plan:
     """Whether an item that may have started on a lost pilot stays unfinished."""
     has_json_items: bool = False
     """Whether the text of each item is JSON, as in a map."""
+    has_outputs: bool = False
+    """Whether the command has output directories."""
     version: int = VERSION
 
     def count_allowed_failures(self, total: int) -> int | None:

@@ -46,6 +46,7 @@ def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
         failures_percent=float(limit.number) if limit and limit.is_percentage else None,
         reservations=fleet.reservations,
         host_rate=options.host_rate or 0.0,
+        has_outputs=bool(options.outputs),
         can_add=options.can_add,
         items_max=options.max_items or (total + ADDED_RUNS_DEFAULT if options.can_add else 0),
         record_state=(options.name or "") if options.done and options.cron else "",

@@ -146,7 +146,11 @@ class _Attempt:
         plan = self.items.plan
         if journal is None or journal.manifest.total - journal.manifest.added != plan.total:
             manifest = Manifest(
-                plan.total, self.task.run_attempt, listed=plan.total - plan.pending, has_json_items=plan.has_json_items
+                plan.total,
+                self.task.run_attempt,
+                listed=plan.total - plan.pending,
+                has_json_items=plan.has_json_items,
+                has_outputs=plan.has_outputs,
             )
             journal = Journal(replace(manifest, skipped=plan.skipped, items=rest, list_blob=self.list_blob))
         await self._restore_added(journal)

@@ -26,6 +26,7 @@ def describe_results(manifest: Manifest, restored: int) -> BatchProgress:
         select_commonest(manifest.errors.values()),
         tuple(share for _, share in sorted(manifest.machines.items())),
         tuple(manifest.history),
+        has_outputs=manifest.has_outputs,
     )
 
 

@@ -103,6 +103,7 @@ class Manifest:
     list_blob: str = ""
     """The artifact with the list. A rerun of the job that has computed it makes the results worthless."""
     has_json_items: bool = False
+    has_outputs: bool = False
     version: Literal[1] = 1
 
     def encode(self) -> bytes:
