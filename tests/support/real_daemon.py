@@ -248,10 +248,10 @@ class ThreeDaemonCluster:
     def invite(self) -> str:
         return self.founder.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
 
-    def add(self, data_dir: Path, token: str) -> DaemonProcess:
-        """Start a new member, which has the name of its directory."""
+    def add(self, data_dir: Path, token: str, **settings: object) -> DaemonProcess:
+        """Start a new member, which has the name of its directory. `settings` override those of the cluster."""
         join(data_dir, token, data_dir.name, (), 2)
-        self.daemons.append(DaemonProcess(data_dir, settings=self._settings).start())
+        self.daemons.append(DaemonProcess(data_dir, settings=self._settings | settings).start())
         return self.daemons[-1]
 
     @property

@@ -5,11 +5,13 @@ import json
 import os
 import pty
 import re
+import socket
 import struct
 import subprocess
 import sys
 import termios
 from contextlib import suppress
+from zipfile import ZipFile
 
 import pytest
 
@@ -111,6 +113,18 @@ def test_the_jobs_stay_visible_on_request(user, run) -> None:
     assert "actions/checkout" in show(user, "logs", run, "--all")
     assert "actions/checkout" in show(user, "logs", run, "--json")
     assert "JOB" in show(user, "status", run, "--all")
+    assert show(user, "explain", run).count("command--batch") <= 3, "only the pilots that have run"
+
+
+def test_the_result_is_the_last_line_with_a_record(user) -> None:
+    arguments = ("--each", "list", "--done", "list.done", "--", "sh", "item.sh", "{}")
+    _, messages = user.run(*arguments, code=1)
+    assert "skipped" not in messages
+    hint, result = messages.splitlines()[-2:]
+    assert hint == "to retry: run this command again"
+    assert result.startswith("3 of 6 items")
+    run = find_run(messages)
+    assert f"to retry: coterie exec --resume {run} --done list.done" in user.read(run, "--done", "list.done", code=1)[1]
 
 
 def test_the_log_names_a_program_that_no_machine_has(user) -> None:
@@ -183,6 +197,71 @@ def test_the_owner_downloads_the_output_in_order(user, run) -> None:
     assert response.headers["content-disposition"] == "attachment"
 
 
+@pytest.mark.parametrize("is_list", [True, False])
+def test_the_download_has_the_files_of_output_directories(user, chromium, is_list: bool) -> None:
+    """Item 2 has too much for its record, so it comes from an archive."""
+    name = "many" if is_list else "single"
+    program = f"echo $0; mkdir {name}/empty; seq $((($0 - 1) * 500000 + 3)) > {name}/$0; echo $0 > {name}/same"
+    user.write("numbers", "1\n2\n")
+    arguments = ["--each", "numbers", "--", "sh", "-c", program, "{}"] if is_list else ["--", "sh", "-c", program, "1"]
+    run = user.detach("--output", name, *arguments)
+    stdout, _ = user.read(run, "--follow", code=int(is_list))  # it reports the name that both items have used
+    script = """
+        const started = page.waitForEvent("download");
+        await page.getByRole("link", { name: "Download" }).click();
+        await (await started).saveAs(argument);
+        return (await started).suggestedFilename();
+    """
+    path = user.home / f"{name}.zip"
+    assert chromium.visit(sign_in(user), script, str(path), path=f"/runs/{run}").endswith(".zip")
+    with ZipFile(path) as archive:
+        assert f"files/{name}/empty/" in archive.namelist()
+        downloaded = {member: archive.read(member) for member in archive.namelist() if not member.endswith("/")}
+    delivered = {f"files/{name}/{file.name}": file for file in (user.tree / name).iterdir() if file.is_file()}
+    assert downloaded.pop("stdout/data") == stdout
+    assert downloaded.keys() == delivered.keys()
+    assert sorted(downloaded.values()) == sorted(file.read_bytes() for file in delivered.values())
+
+
+def test_a_run_link_shows_neither_output_nor_running_items(cluster, user, run, chromium, tmp_path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"127.0.0.1:{listener.getsockname()[1]}"
+    run_links = {"url": f"http://{address}", "address": address}
+    server = cluster.add(tmp_path / "server", cluster.invite(), slots=0, run_links=run_links)
+    server.wait_until_ready()
+    until(server.client.status, lambda status: status["is_synced"], WAIT_S_MAX)
+    gate = user.home / "link-gate"
+    running = user.detach("--each", "list", "--", "sh", "-c", WAIT_AT_GATE, str(gate), "{}")
+    script = """
+        await page.locator(argument.awaited).first().waitFor();
+        const fetchStatus = async (path) => (await context.request.get(`${argument.link}${path}`)).status();
+        return [await page.locator("main").innerText(), await Promise.all(argument.paths.map(fetchStatus))];
+    """
+
+    def visit(prefix: str, awaited: str) -> str:
+        shown = user.daemon.client.run(prefix)["run"]
+        until(
+            server.client.status, lambda status: status["digest"] == user.daemon.client.status()["digest"], WAIT_S_MAX
+        )
+        link = server.client.put(f"/v1/run-links/{shown}")["url"]
+        ends = ("output", "output?files=true", "results", "current", "failures/0")
+        paths = [f"/v1/workflows/{shown}", *(f"/v1/lists/{shown}/command/{end}" for end in ends)]
+        text, statuses = chromium.visit(link, script, {"link": link, "awaited": awaited, "paths": paths})
+        assert statuses == [200] + [404] * len(ends)
+        return text
+
+    try:
+        text = visit(running, "p:has-text('0 of 6 done')")
+        assert not any(item in text for item in ITEMS)
+    finally:
+        gate.touch()
+    user.read(running, "--follow")
+    text = visit(run, ".failed-job")
+    assert "404 for {}" in text
+    assert not any(hidden in text for hidden in ("Download", "partial", *ITEMS))
+    assert not JARGON.search(text.replace("Internal jobs and artifacts", ""))
+
+
 def test_the_page_of_a_list_opens_a_failed_item(user, run, chromium) -> None:
     script = """
         await page.locator("summary", { hasText: "gone-second" }).click();
@@ -207,6 +286,8 @@ def test_the_pages_show_the_machines_at_work(user, chromium) -> None:
     try:
         current = chromium.visit(sign_in(user), script)
         assert len(current) == len(set(current) & set(ITEMS)) == 3
+        now = 'await page.locator(".machines .item").first().waitFor(); return page.locator(".machines").innerText();'
+        assert not JARGON.search(chromium.visit(sign_in(user), now, path="/now"))
         assert len(re.findall(r"(one|two|three) .*running 1 item", show(user, "status", run))) == 3
         assert not any(item in json.dumps(user.daemon.client.run(run)) for item in ITEMS)  # which a run link shows
         assert DashboardClient(sign_in(user)).log_in().request(f"/v1/lists/{run}/command/output").status == 503
@@ -216,7 +297,10 @@ def test_the_pages_show_the_machines_at_work(user, chromium) -> None:
 
 
 def test_a_failing_schedule_needs_attention(user, chromium) -> None:
-    user.run("--name", "nightly", "--cron", "0 3 1 1 *", "false")
-    user.daemon.client.post("/v1/triggers", {"event": "workflow_dispatch", "workflow": "nightly"})
-    script = "return page.locator(\"[aria-label='Failing schedules'] a\").innerText();"
-    assert chromium.visit(sign_in(user), script) == "nightly"
+    _, messages = user.run("--name", "nightly", "--cron", "0 3 1 1 *", "--each", "list", "sh", "item.sh")
+    hint = re.search(r"to start a run now: coterie trigger (.*)", messages)[1]
+    assert not JARGON.search(messages + show(user, "trigger", *hint.split()))
+    script = "return page.locator(\"[aria-label='Failing schedules'] li:has(.message)\").innerText();"
+    text = chromium.visit(sign_in(user), script)
+    assert "nightly" in text
+    assert "404 for {}" in text

@@ -288,6 +288,7 @@ class MapDocument(TypedDict):
     errors: NotRequired[list[ErrorGroupDocument]]
     machines: NotRequired[list[MapMachineDocument]]
     history: NotRequired[list[list[Any]]]
+    has_outputs: NotRequired[bool]
 
 
 class RunDocument(TypedDict):

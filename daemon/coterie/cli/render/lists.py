@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 ITEM_CHARS_MAX: Final = 120
 MACHINE_HEADINGS: Final = ("machine", "done", "failed", "rate", "now")
+ACTIVITIES: Final = {"preparing": "preparing", "ready": "waiting for items", "absent": "has left"}
 
 
 def find_list(run: "RunDocument") -> "MapDocument | None":
@@ -66,8 +67,8 @@ def format_activity(entry: "MapDocument") -> str:
     return ", ".join(parts)
 
 
-def format_machine_row(machine: "MapMachineDocument") -> list[str]:
-    now = {"preparing": "preparing", "ready": "waiting for items", "absent": ""}[machine["activity"]]
+def format_machine_row(machine: "MapMachineDocument", *, is_running: bool) -> list[str]:
+    now = ACTIVITIES[machine["activity"]] if is_running else ""
     if machine["running"]:
         now = f"running {format_count(machine['running'], 'item')}"
     rate = format_rate(machine["rate"]) if machine["rate"] else ""

@@ -183,7 +183,8 @@ def _format_entry(run: ListedRun, width: int) -> Iterator[str]:
     start = f"{flatten_line(run.run)}  {run.status}  "
     space = width - visible_width(start) - len(run.submitted) - 2
     title = flatten_line(run.title or run.workflow)
-    details = [run.workflow if run.title else "", run.repository, run.branch, run.actor, run.items, run.duration]
+    actor = f"by {run.actor}" if run.items and run.actor else run.actor  # it is not the machine that ran them
+    details = [run.workflow if run.title else "", run.repository, run.branch, actor, run.items, run.duration]
     if run.kind != "run":
         details += [run.kind, run.done]
     if space >= TITLE_WIDTH_MIN:

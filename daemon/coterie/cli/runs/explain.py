@@ -121,6 +121,13 @@ def _print_ranking(ranking: "RankingDocument") -> None:
         print_text(f"      {candidate['distance']:3}  {name}  {colorize(candidate['peer'], 'dim')}{mark}")
 
 
+def _needs_explanation(job: JobDocument) -> bool:
+    if job.get("is_spare"):  # a list has many such pilots, which only take its status
+        return False
+    is_repeated = job["attempt"] > 1 or has_superseded_attempts(job)
+    return job["status"] != "success" or is_repeated or job.get("reuse") in ("reused", "ran")
+
+
 def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None) -> Document:
     """Build coterie.run-explanation/1 for the named jobs, or for those that did not simply succeed.
 
@@ -131,14 +138,7 @@ def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None
         names = find_jobs(run, job_name)
         selected = [job for job in jobs if job["id"] in names]
     else:
-        selected = [
-            job
-            for job in jobs
-            if job["status"] != "success"
-            or job["attempt"] > 1
-            or has_superseded_attempts(job)
-            or job.get("reuse") in ("reused", "ran")
-        ]
+        selected = [job for job in jobs if _needs_explanation(job)]
     steps = [_explain_job(job, jobs, members, run["priority"]) for job in selected]
     for step, job in zip(steps, selected, strict=True):
         if (note := job.get("reuse_note")) and (job_name is not None or job.get("reuse") != "off"):

@@ -75,7 +75,8 @@ def _describe_command(run: RunDocument, names: Mapping[str, str]) -> Iterator[st
 
 
 def _print_items(run: RunDocument, entry: MapDocument) -> None:
-    if rows := [format_machine_row(machine) for machine in entry.get("machines", ())]:
+    is_running = entry["status"] == "running"
+    if rows := [format_machine_row(machine, is_running=is_running) for machine in entry.get("machines", ())]:
         print()
         used = [column for column in range(len(MACHINE_HEADINGS)) if any(row[column] for row in rows)]
         print_table([MACHINE_HEADINGS[column] for column in used], [[row[column] for column in used] for row in rows])

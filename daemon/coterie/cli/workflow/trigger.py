@@ -18,7 +18,7 @@ from coterie_protocols.errors import UserError, format_truncated_list
 
 @click.command("trigger", epilog="Example:  coterie workflow trigger push --ref main --directory .")
 @daemon_options
-@click.argument("event")
+@click.argument("event", required=False)
 @click.option("--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload.")
 @single_option("--ref", metavar="REF", help="Pushed branch, or refs/tags/TAG.")
 @single_option(
@@ -35,7 +35,7 @@ from coterie_protocols.errors import UserError, format_truncated_list
 def trigger(
     socket: Path | None,
     as_json: bool,
-    event: str,
+    event: str | None,
     payload: Path | None,
     ref: str | None,
     type_: str | None,
@@ -47,7 +47,13 @@ def trigger(
 
     Applies to the registered workflows, or to those of --directory. Event filters are honored, and the output explains
     why each workflow did or did not start. If no run starts because of an error, the exit code is that of the error.
+
+    With -w, EVENT defaults to workflow_dispatch, which starts a scheduled command or workflow now.
     """
+    if event is None and not workflow:
+        raise click.MissingParameter(param_hint="'EVENT'", param_type="argument")
+    has_event = event is not None
+    event = "workflow_dispatch" if event is None else event
     if workflow and directory is not None:
         raise UserError("--workflow and --directory cannot be used together", "to run one file, use `coterie submit`")
     client = get_client(socket)
@@ -70,7 +76,7 @@ def trigger(
         )
     else:
         for outcome in document["outcomes"]:
-            print_text(_format_outcome(outcome))
+            print_text(_format_outcome(outcome, explains_start=has_event))
     _raise_if_nothing_could_start(document["outcomes"])
 
 
@@ -87,10 +93,11 @@ def _raise_if_nothing_could_start(outcomes: Sequence[OutcomeDocument]) -> None:
     raise failure
 
 
-def _format_outcome(outcome: OutcomeDocument) -> str:
+def _format_outcome(outcome: OutcomeDocument, *, explains_start: bool) -> str:
     if outcome["run"] is None:
         return f"{colorize('–', 'dim')} {outcome['workflow']}: not started: {outcome['reason']}"
-    return f"{colorize('✓', 'green')} {outcome['workflow']}: run {shorten_run_id(outcome['run'])} ({outcome['reason']})"
+    started = f"{colorize('✓', 'green')} {outcome['workflow']}: run {shorten_run_id(outcome['run'])}"
+    return f"{started} ({outcome['reason']})" if explains_start else started
 
 
 def _trigger_directory(

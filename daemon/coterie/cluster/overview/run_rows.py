@@ -179,6 +179,8 @@ def _describe_items(run: RunView) -> str:
         if entry.output_bytes is not None:
             count = format_count(entry.total or 0, "item")
             done = count if entry.done == (entry.total or 0) else f"{entry.done:,} of {count}"
+            if entry.failed and run.ended_at is None:  # afterwards, the row's failure counts them
+                done += f", {entry.failed:,} failed"
             return f"{done}, {format_binary_size(entry.output_bytes)}" if entry.output_bytes else done
         if run.is_command and entry.total:  # it runs in batches
             return f"{entry.done:,} of {format_count(entry.total, 'item')}"

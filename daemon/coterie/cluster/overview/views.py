@@ -214,6 +214,8 @@ class JobRow:
     requested_by: str = ""
     inputs: Mapping[str, str] | None = None
     """As in RunRow, but only if the job `asks`."""
+    is_internal: bool = False
+    """Whether it is a part of a command or of a list, which its user has not written."""
 
 
 @dataclass(frozen=True, slots=True)

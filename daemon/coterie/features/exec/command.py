@@ -1,7 +1,6 @@
 """`coterie exec` runs a command on the coterie, once or for each item, and `coterie output` reads its results."""
 
 import os
-import shlex
 from collections.abc import Generator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
@@ -12,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from coterie.cli.options import complete_run, daemon_options, get_client, reject_empty, single_option
-from coterie.cli.render.output import print_message
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
 
@@ -185,10 +183,6 @@ def exec_command(
     with _open_scratch() as scratch, _open_done(options.done) as done:
         session = Session(get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)
-    if done is not None and (code or detach) and not options.cron:
-        print_message(f"with --resume or `coterie output`, repeat --done {shlex.quote(str(done.path))}")
-        if not detach:
-            print_message("or run this command again, to continue with the items that are not done")
     context.exit(code)
 
 
@@ -246,7 +240,7 @@ def output_command(
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
     _require_distinct(done, failed)
     with _open_scratch() as scratch, _open_done(done) as done_file:
-        delivery = replace(delivery, done=done_file)
+        delivery = replace(delivery, done=done_file, is_reading=True)
         session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
         code = (
             session.read_since(target, since, follow=follow)

@@ -2,6 +2,7 @@
 
 import os
 import re
+import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -41,6 +42,8 @@ class DeliveryOptions:
     first_run: str = ""
     shown: ShownOutput = field(default_factory=ShownOutput)
     """What one command has printed while it ran, which its delivery must not repeat."""
+    is_reading: bool = False
+    """Whether the command is `coterie output`, which starts nothing."""
 
     @property
     def list_options(self) -> str:
@@ -48,9 +51,19 @@ class DeliveryOptions:
         values = {"--json": self.as_json, "--unordered": self.is_unordered, "--done": self.done}
         return " and ".join(name for name, value in values.items() if value)
 
+    def format_retry(self, run: str) -> str:
+        """With a record, the user's own command is safest, because it appends to the file that has the other items."""
+        if self.done is not None and not self.is_reading:
+            return "run this command again"
+        return f"coterie exec --resume {run[:RUN_CHARS_SHOWN]}{self._done_option}"
 
-def format_resume(run: str) -> str:
-    return f"coterie exec --resume {run[:RUN_CHARS_SHOWN]}"
+    def format_delivery(self, run: str) -> str:
+        """Return the command that delivers the rest of a run."""
+        return format_output(run) + self._done_option
+
+    @property
+    def _done_option(self) -> str:
+        return "" if self.done is None else f" --done {shlex.quote(str(self.done.path))}"
 
 
 def format_output(run: str) -> str:
@@ -90,6 +103,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
     if run["status"] == "cancelled" and not run.get("maps") and SINGLE_ARTIFACT not in artifacts:
         print_message("the command has stored no output; a retry also delivers any that was saved with its --state")
     _report_failures(run, failures)
+    print_message(f"to retry: {options.format_retry(run['run'])}")
     return 1
 
 
@@ -145,7 +159,6 @@ def _report_failures(run: "RunDocument", failures: "Sequence[Failure]") -> None:
     if len(failures) > len(failed):
         print_message(f"{format_count(len(failures) - len(failed), 'item')} did not finish")
     print_message(f"for the log: coterie logs {run['run'][:RUN_CHARS_SHOWN]} --log-failed")
-    print_message(f"to retry: {format_resume(run['run'])}")
 
 
 def _list_job_problems(run: "RunDocument") -> list[str]:

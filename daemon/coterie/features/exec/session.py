@@ -22,7 +22,7 @@ from coterie.features.exec.independence import secure_inputs
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.features.exec.options import Options
-from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output, format_resume
+from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output
 from coterie.features.exec.records import Destination, read_record, write_record
 from coterie.features.exec.watching import (
     STARTING,
@@ -124,11 +124,12 @@ class Session:
         next_at = registration["schedules"][0]["next_at"]
         outlook = f"its next run is at {format_local_time(next_at)}" if next_at else "no date matches its schedule"
         print_success(f"scheduled {name} with the current files; {outlook}")
+        print_message(f"to start a run now: coterie trigger -w {name}")
         print_message(f"for its latest output: coterie output {name}")
         print_message(f"for that of several runs: coterie output {name} --since 7d")
         with OptionalRoute():
             print_message(describe_retention(self.client))
-        print_message(f"to stop it: coterie workflow unregister {name}")
+        print_message(f"to stop it: coterie unregister {name}")
         return 0
 
     def resume(self, target: str) -> int:
@@ -255,7 +256,7 @@ class Session:
                 print_json(run)
             else:
                 print_for_scripts(run_id)
-            print_success(f"submitted the command; for its output: {format_output(run_id)} --follow")
+            print_success(f"submitted the command; for its output: {self.delivery.format_delivery(run_id)} --follow")
             return 0
         if not _has_queue(run):
             wait = partial(wait_for_run, self.client, run_id, self.delivery.shown)
@@ -273,14 +274,14 @@ class Session:
             run = wait()
         except KeyboardInterrupt:
             self.client.cancel(run_id, "it was interrupted")
-            print_message(f"cancelled; to continue: {format_resume(run_id)}")
+            print_message(f"cancelled; to continue: {self.delivery.format_retry(run_id)}")
             if self.delivery.failed_file is not None:  # its list is of use only with the other items' output
                 deliver(wait_until_stopped(self.client, self.client.run(run_id)))
             else:
-                print_message(f"for what has finished: {format_output(run_id)}")
+                print_message(f"for what has finished: {self.delivery.format_delivery(run_id)}")
             return INTERRUPTED
         except UserError as error:
-            error.hint = f"the run continues; for its output: {format_output(run_id)} --follow"
+            error.hint = f"the run continues; for its output: {self.delivery.format_delivery(run_id)} --follow"
             raise
         code = deliver(run)
         if not code and not _has_queue(run) and not run.get("maps") and sys.stderr.isatty():

@@ -23,13 +23,14 @@ export function Attention({ home, schedules }) {
     detail=${[shortenRepository(row.repository), IS_REMOTE ? "" : row.actor].filter(Boolean).join(" · ")} />`;
   const branch = (row) => html`<${Failed} key=${row.run} row=${row} name=${shortenRepository(row.repository)} detail=${row.title || row.workflow} />`;
   const failing = schedules.filter((schedule) => getLastStatus(schedule) === "failure");
+  const findCause = (schedule) => home.commands.find((row) => row.run === schedule.last_run)?.failure?.message;
   return html`<div class="attention">
     ${IS_REMOTE ? null : html`<${Outages} />`}
     <${ErrorMessage} error=${error} />
     <${List} kind="asks" title="Waiting for your approval" total=${approvals.length}
       items=${approvals.map((item) => html`<${Request} key=${item.key} item=${item} />`)} />
     <div class="columns">
-      <${List} title="Failing schedules" total=${failing.length} items=${failing.map((item) => html`<${Schedule} key=${item.name} schedule=${item} />`)} />
+      <${List} title="Failing schedules" total=${failing.length} items=${failing.map((item) => html`<${Schedule} key=${item.name} schedule=${item} cause=${findCause(item)} />`)} />
       <${List} title=${IS_REMOTE ? "Your failing pull requests" : "Failing pull requests"} total=${home.failing_pull_requests_total}
         items=${home.failing_pull_requests.map(pullRequest)} rest="/runs?status=failure&event=pull_request" />
       <${List} title="Broken default branches" total=${home.broken_branches_total} items=${home.broken_branches.map(branch)} rest="/?filter=failure" />

@@ -39,7 +39,7 @@ function Column({ title, items, rest = "" }) {
   </section>`;
 }
 
-export function Schedule({ schedule }) {
+export function Schedule({ schedule, cause = "" }) {
   const status = getLastStatus(schedule) ?? "waiting";
   const next = getNextTime(schedule);
   return html`<li class="item"><div class="pair">
@@ -47,5 +47,5 @@ export function Schedule({ schedule }) {
       <a href=${schedule.last_run ? buildJobPath(schedule.last_run) : "/schedules"}><b>${getTitle(schedule)}</b></a>${" "}
       <span class="quiet-text">${schedule.last_run ? html`last run <${RelativeTime} at=${schedule.last_at} />` : "no run yet"}</span></span>
     ${next ? html`<span class="quiet-text">next <${RelativeTime} at=${next} /></span>` : null}
-  </div></li>`;
+  </div>${cause ? html`<p class="inset message">${cause}</p>` : null}</li>`;
 }

@@ -209,6 +209,9 @@ export const getRunName = ({ workflow, run_number: number }) => (number ? `${wor
 
 export const isCommandOrMap = (row) => Boolean(row.is_command || row.items);
 
+/** Return the subject of a row's commit, unless the row has a better name. */
+export const getRunSubject = (row) => (row.title === row.workflow || isCommandOrMap(row) ? "" : row.title);
+
 /** A label for a row whose run is not an ordinary result of its commit. */
 export function RunKind({ row }) {
   const isTrial = row.is_trial && !isCommandOrMap(row);

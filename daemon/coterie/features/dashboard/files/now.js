@@ -3,7 +3,7 @@
 import { useLiveQuery } from "./api.js";
 import { ACTIVE_STATUSES, formatStepProgress } from "./executions.js";
 import {
-  RelativeTime, Command, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, getRunName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
+  RelativeTime, Command, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isCommandOrMap, isDraining, isOnline, getJobName, getRunName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
 } from "./components.js";
 import { Approval, RerunButton } from "./actions.js";
 
@@ -85,12 +85,24 @@ function Running({ now, executions, counts }) {
 
 const NothingRunning = ({ isNew }) =>
   isNew
-    ? html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">Nothing is running. Submit a workflow:<//>`
+    ? html`<${EmptyState} command="seq 10 | coterie exec --each - -- echo {}">Nothing is running. To run a command for each line of a list:<//>`
     : html`<${EmptyState}>Nothing is running.<//>`;
 
-const RunningJob = ({ row }) => html`<${Item} kind=${row.pauses.length ? "paused" : "running"} to=${buildJobPath(row.run, row.job)} name=${getJobName(row.name || row.job)} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
+/** Return the link and the names of a job's item. The jobs of a command or a list go by the name of their run. */
+function describeJob(row, others = 0) {
+  const repository = shortenRepository(row.repository);
+  if (row.is_internal) return { to: buildJobPath(row.run), name: row.workflow, subtitle: repository };
+  const name = getJobName(row.name || row.job);
+  return {
+    to: buildJobPath(row.run, others ? null : row.job),
+    name: others ? `${name} and ${formatCount(others, "other")}` : name,
+    subtitle: joinNames(row.workflow, repository),
+  };
+}
+
+const RunningJob = ({ row }) => html`<${Item} kind=${row.pauses.length ? "paused" : "running"} ...${describeJob(row)}
   time=${html`<${Duration} from=${row.started_at} />`}>
-  ${row.step ? html`<p class="quiet-text inset">${row.step}</p>` : null}
+  ${row.step && !row.is_internal ? html`<p class="quiet-text inset">${row.step}</p>` : null}
   ${row.pauses.map((pause) => html`<p key=${pause.id} class="inset">Paused: <${Command} text=${pause.command} /></p>`)}
 <//>`;
 
@@ -127,7 +139,7 @@ function Failed({ rows, total, executions }) {
   return html`<ul class="items" onMouseMove=${onMouseMove}>
       ${visible.map((row) => html`<${Item} key=${row.run} kind="failure" to=${buildJobPath(row.run)} name=${getRunName(row)}
         subtitle=${joinNames(shortenRepository(row.repository), row.branch || row.tag || row.head_branch)} time=${html`<${RelativeTime} at=${row.ended_at} />`}>
-        ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
+        ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} hidesJob=${isCommandOrMap(row)} />` : null}
         ${row.ended_at && maySubmit ? html`<${RerunButton} kind="quiet" run=${row.run} scope=${{ failed: true }}>Rerun failed<//>` : null}
       <//>`)}
       ${executions.map((execution) => html`<${Item} key=${execution.id} kind="failure" to="/executions/${execution.id}" name=${execution.name}
@@ -157,8 +169,7 @@ function InputRequest({ execution }) {
 }
 
 /** A waiting job. `others` is the number of jobs in its run that wait for the same reason. */
-const WaitingJob = ({ row, others }) => html`<${Item} kind=${row.asks ? "asks" : "waiting"} to=${buildJobPath(row.run, others ? null : row.job)}
-  name=${others ? `${getJobName(row.name || row.job)} and ${formatCount(others, "other")}` : getJobName(row.name || row.job)} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
+const WaitingJob = ({ row, others }) => html`<${Item} kind=${row.asks ? "asks" : "waiting"} ...${describeJob(row, others)}
   time=${html`<${Duration} from=${row.submitted_at} />`}>
   <p class="inset">${row.asks ? "Waiting for approval from this machine." : row.why || "about to start"}</p>
   ${row.asks ? html`<div class="inset"><${Approval} run=${row.run} job=${row.job} name=${getJobName(row.name || row.job)} environments=${row.environments} commit=${row.commit} request=${row} /></div>` : null}

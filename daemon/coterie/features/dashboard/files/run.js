@@ -3,7 +3,7 @@
 import { withSession, useLiveQuery } from "./api.js";
 import { IS_REMOTE, LINK, useLocation, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Command, Duration, ErrorMessage, Provisional, RunKind, Status, formatCount, html, buildJobPath, getRunName, getRunStatus, shortenRunId, formatSize, mayCancel, useEffect, useMaySubmit, useMemo, usePeerNames,
+  RelativeTime, Button, Command, Duration, ErrorMessage, Provisional, RunKind, Status, formatCount, html, buildJobPath, getRunName, getRunSubject, getRunStatus, shortenRunId, formatSize, mayCancel, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
 import { Breakage, Commit, ForgeLink, Request } from "./context.js";
 import { PendingDeployments } from "./deployments.js";
@@ -24,6 +24,7 @@ import { Approvals, Paused, Waiting, getBlockedJobs } from "./run/waiting.js";
 import { RerunButton, cancel } from "./actions.js";
 
 const SIGNED_IN_APPROVER = "you"; // stands for the signed-in person among the approvers of a job
+const OUTPUT_ARTIFACT = "command.files";
 const NARROW = matchMedia("(width < 48rem)");
 
 /** `run` is a run ID or a prefix of one. If `job` is given, that job's log is shown. */
@@ -70,9 +71,20 @@ function CommandOverview({ run, row, getPeerName, steps, localPeer }) {
 
 function CommandLinks({ run, getPeerName }) {
   const [job] = run.jobs;
-  if (!job.peer) return null;
-  return html`<p>${job.ended_at ? "Ran" : "Running"} on <b>${getPeerName(job.peer)}</b>. <a href=${buildJobPath(run.run, job.id)}>Show its log</a></p>
-    ${IS_REMOTE ? null : html`<${Command} text="coterie output ${shortenRunId(run.run)}" />`}`;
+  if (!job.started_at) return null;
+  return html`<p>${job.peer ? html`${job.ended_at ? "Ran" : "Running"} on <b>${getPeerName(job.peer)}</b>. ` : null}<a href=${buildJobPath(run.run, job.id)}>Show its log</a></p>
+    ${IS_REMOTE ? null : html`<${CommandDownload} run=${run} />`}`;
+}
+
+/** An output that needs several artifacts is only complete once `coterie output` has joined them. */
+function CommandDownload({ run }) {
+  const name = shortenRunId(run.run);
+  const artifacts = useArtifacts(run).map((artifact) => artifact.name);
+  const isWhole = artifacts.includes(OUTPUT_ARTIFACT) && !artifacts.includes(`${OUTPUT_ARTIFACT}.part-1`);
+  return html`<p class="download rest">
+    ${isWhole ? html`<a href=${buildArtifactUrl(run, OUTPUT_ARTIFACT)} download="${name}.zip">Download its output</a> ` : null}
+    <${Command} text="coterie output ${name}" />
+  </p>`;
 }
 
 function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
@@ -98,6 +110,7 @@ function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
 
 function RunHeader({ run, row, getPeerName }) {
   const ref = row?.branch || row?.tag;
+  const subject = row && getRunSubject(row);
   const starter = run.person?.login || (!run.rerun_of && row?.actor) || row?.requested_by;
   const source = {
     Repository: row?.repository && html`<${RunFilter} repository=${row.repository} />`,
@@ -119,7 +132,7 @@ function RunHeader({ run, row, getPeerName }) {
   };
   return html`
     <div class="head">
-      <h1>${getRunName(row ?? run)}${row?.title && row.title !== run.workflow ? html` <span class="subject">${row.title}</span>` : null}</h1>
+      <h1>${getRunName(row ?? run)}${subject ? html` <span class="subject">${subject}</span>` : null}</h1>
       <${RunKind} row=${{ ...run, items: row?.items, is_rollback: row?.is_rollback }} />
       <span role="status"><${Status} status=${getRunStatus({ status: run.status, jobs: Object.fromEntries(countByStatus(run.jobs)) })} /><${Provisional} when=${run.finality === "provisional"} /></span>
       <${Actions} run=${run} row=${row} />
@@ -173,14 +186,21 @@ function Jobs({ run, steps, getPeerName }) {
   </section>`;
 }
 
-function Artifacts({ run }) {
+function useArtifacts(run) {
   const { data } = useLiveQuery(LINK ? null : `/v1/workflows/${run.run}/artifacts`, (change) => change.runs.includes(run.run));
-  if (!data?.artifacts.length) return null;
+  return data?.artifacts ?? [];
+}
+
+const buildArtifactUrl = (run, name) => withSession(`/v1/workflows/${run.run}/artifacts/${encodeURIComponent(name)}`);
+
+function Artifacts({ run }) {
+  const artifacts = useArtifacts(run);
+  if (!artifacts.length) return null;
   return html`<section aria-labelledby="artifacts">
-    <h2 id="artifacts">Artifacts<span class="number">${data.artifacts.length}</span></h2>
+    <h2 id="artifacts">Artifacts<span class="number">${artifacts.length}</span></h2>
     <ul class="artifacts">
-      ${data.artifacts.map(({ name, size_bytes: bytes }) => html`<li key=${name}>
-        <a href=${withSession(`/v1/workflows/${run.run}/artifacts/${encodeURIComponent(name)}`)} download="${name}.zip">${name}</a>
+      ${artifacts.map(({ name, size_bytes: bytes }) => html`<li key=${name}>
+        <a href=${buildArtifactUrl(run, name)} download="${name}.zip">${name}</a>
         <span class="quiet-text">${formatSize(bytes)}</span>
       </li>`)}
     </ul>

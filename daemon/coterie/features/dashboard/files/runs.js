@@ -4,7 +4,7 @@ import { useLiveQuery } from "./api.js";
 import { IS_REMOTE, navigate, withQuery } from "./router.js";
 import {
   RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Provisional, RunKind, Status, formatCount, html,
-  buildJobPath, getRunName, getRunStatus, isCommandOrMap, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
+  buildJobPath, getRunName, getRunSubject, getRunStatus, isCommandOrMap, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
 import { RerunButton, cancel } from "./actions.js";
 
@@ -103,7 +103,7 @@ function Row({ row, maySubmit, showsRepository }) {
   return html`<tr>
     <td><a class="plain" href=${buildJobPath(row.run)}><${Status} status=${getRunStatus(row)} /></a><${Provisional} when=${row.is_provisional} /></td>
     <td class="wide">
-      <a href=${buildJobPath(row.run)}><b>${getRunName(row)}</b></a><${RunKind} row=${row} /> ${row.title === row.workflow ? null : row.title}
+      <a href=${buildJobPath(row.run)}><b>${getRunName(row)}</b></a><${RunKind} row=${row} /> ${getRunSubject(row)}
       ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} hidesJob=${isCommandOrMap(row)} />` : null}
       ${row.cancelled_by && row.status === "success" ? html`<p class="quiet-text">cancelled too late by ${row.cancelled_by} <${RelativeTime} at=${row.cancelled_at} /></p>` : null}
       ${row.obsolete_reason ? html`<p class="quiet-text">${row.obsolete_reason}</p>` : null}

@@ -16,7 +16,7 @@ export function Page() {
     <div class="head"><h1>Schedules</h1></div>
     ${data.registrations.length
       ? html`<table class="schedules">
-          <${TableHead} names=${["Workflow", "Triggers", "Next run", "Last run", null]} />
+          <${TableHead} names=${["Name", "Triggers", "Next run", "Last run", null]} />
           <tbody>${data.registrations.map((workflow) => html`<${Row} key=${workflow.name} workflow=${workflow} maySubmit=${maySubmit} />`)}</tbody>
         </table>`
       : IS_REMOTE ? html`<${EmptyState}>You have no workflows to start.<//>` : html`<${EmptyState} command="coterie exec --name nightly --cron '0 3 * * *' -- ./scrape.sh">

@@ -9,7 +9,7 @@ from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, Self
 from zipfile import ZipFile
 
-from coterie.cli.render.output import print_message
+from coterie.cli.render.output import print_message, show_status
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.client.calls.client import Client
 from coterie.client.list_source import DaemonList
@@ -52,7 +52,7 @@ class ListDelivery:
         self._outputs = OutputReader(self._source, scratch)
         self._writer = ResultWriter(self._outputs, self._files, self._stdout, as_json=options.as_json)
         self._display = Display(client, options.shown)
-        self._failures = FailureReport(run)
+        self._failures = FailureReport(run, options.format_retry(run))
         self._is_interrupted = False
 
     def __enter__(self) -> Self:
@@ -84,6 +84,7 @@ class ListDelivery:
             if follower.is_finished(run):
                 self._display.clear()
                 return wait_until_stopped(self._client, run)
+            show_status("waiting for the machines to finish")  # one that was lost does so when its lease expires
 
     def deliver_rest(self) -> None:
         """Deliver all that is committed now. If another attempt has won meanwhile, this compares its results."""

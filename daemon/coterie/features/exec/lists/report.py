@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.lists import format_errors, format_result
 from coterie.cli.render.output import colorize, print_message, print_success
-from coterie.features.exec.outcome import format_output, format_resume
+from coterie.features.exec.outcome import format_output
 from coterie.features.exec.shortened_lists import print_some
 from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import truncate_to_line
@@ -24,8 +24,9 @@ QUOTED_LINES_MAX: Final = 10
 
 
 class FailureReport:
-    def __init__(self, run: str) -> None:
+    def __init__(self, run: str, retry: str) -> None:
         self._run = run
+        self._retry = retry
         self._has_failed = bytearray()
         self._errors: dict[str, ErrorGroup] = {}
         self._quotes: list[str] = []
@@ -66,7 +67,7 @@ class FailureReport:
         if self._printing_count:
             print_message(f"for the output of failed items: {format_output(self._run)} --json")
         print_message(f"for the log: coterie logs {self._run[:RUN_CHARS_SHOWN]}{' --log-failed' * bool(self.count)}")
-        print_message(f"to retry: {format_resume(self._run)}")
+        print_message(f"to retry: {self._retry}")
         if run["status"] == "success":
             print_success(f"{result}, which --max-failures allows")
         else:

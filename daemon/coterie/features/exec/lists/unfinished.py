@@ -46,10 +46,10 @@ class Unfinished:
         return self._record.iter_known_keys() if self.plan.can_add else ()
 
     def report(self, path: Path) -> None:
-        added = f"; continuing with {format_count(self.plan.pending, 'added item')}" if self.plan.pending else ""
-        print_message(
-            f"skipped {self.plan.skipped:,} of {format_count(len(self._keys), 'item')}, which {path} has{added}"
-        )
+        if self.plan.skipped:
+            print_message(f"skipped {self.plan.skipped:,} of {format_count(len(self._keys), 'item')}, which {path} has")
+        if self.plan.pending:
+            print_message(f"continuing with {format_count(self.plan.pending, 'added item')} from {path}")
 
 
 def _iter_keys(items: Items, files: InputFiles) -> Iterator[bytes]:

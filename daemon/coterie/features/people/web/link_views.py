@@ -6,11 +6,12 @@ from dataclasses import fields
 from typing import Any, Final
 
 from coterie.cluster.overview.views import RunRow
-from coterie.cluster.views import JobStepsView, RunView
+from coterie.cluster.views import JobStepsView, MapView, RunView
 from coterie.formats.lines import strip_control_characters
 
 WITHHELD: Final = "this result was reused from a run whose links have been revoked"
 _RUN_FIELDS: Final = "run status conclusion workflow event placement submitted_at ended_at finality is_trial is_debug"
+_MAP_FIELDS: Final = "id status started_at needs total done failed rate remaining_s summary parts troubled_parts"
 _ROW_FIELDS: Final = "run workflow repository branch tag commit head head_branch title actor pull_request"
 _JOB_FIELDS: Final = "id job name status has_failed is_tolerated needs"
 _RESULT_FIELDS: Final = "reason attempt started_at ended_at"
@@ -26,11 +27,21 @@ def show_run(run: RunView, withheld: Collection[str]) -> Document:
         else _keep(job, _JOB_FIELDS, _RESULT_FIELDS)
         for job in run.jobs
     ]
-    return _keep(run, _RUN_FIELDS, "is_shadow") | {"jobs": jobs}
+    maps = [_show_list(entry) for entry in run.maps if entry.dispatcher and entry.dispatcher not in withheld]
+    return _keep(run, _RUN_FIELDS, "is_shadow is_command") | {"jobs": jobs, "maps": maps}
+
+
+def _show_list(entry: MapView) -> Document:
+    """The logs have the same errors. Items are inputs, so a link shows only their numbers."""
+    errors = [
+        _keep(group, "error count") | {"examples": [_keep(item, "number record") for item in group.examples]}
+        for group in entry.errors
+    ]
+    return _keep(entry, _MAP_FIELDS, "dispatcher problem history") | {"errors": errors}
 
 
 def show_row(row: RunRow) -> Document:
-    return _keep(row, _ROW_FIELDS, "commit_url pull_request_url run_number is_rollback")
+    return _keep(row, _ROW_FIELDS, "commit_url pull_request_url run_number is_rollback is_command")
 
 
 def show_steps(jobs: Iterable[JobStepsView], withheld: Collection[str]) -> list[Document]:

@@ -18,7 +18,7 @@ export function FailedItems({ run, map }) {
   return html`<section aria-label="Failed items">
     <h2>Failed items<span class="number">${map.failed.toLocaleString("en")}</span></h2>
     ${map.errors.map((group) => html`<article class="failed-job" key=${group.examples[0].record}>
-      <h3><${StatusIcon} kind="failure" />${formatCount(group.count, "item")} <span class="quiet-text subject">on ${group.machines.join(", ")}</span></h3>
+      <h3><${StatusIcon} kind="failure" />${formatCount(group.count, "item")}${group.machines.length ? html` <span class="quiet-text subject">on ${group.machines.join(", ")}</span>` : null}</h3>
       <p class="message">${group.error}</p>
       <ul class="examples">
         ${group.examples.map((item) => html`<li key=${item.record}><${Example} run=${run} map=${map} item=${item} /></li>`)}
@@ -41,7 +41,7 @@ function Ungrouped({ run, map }) {
 
 function Example({ run, map, item }) {
   const [isOpen, setIsOpen] = useState(false);
-  const name = html`<span class="quiet-text">${nameItem(run, map, item.number)}</span> <code>${item.text}</code>`;
+  const name = html`<span class="quiet-text">${nameItem(run, map, item.number)}${item.text ? ":" : ""}</span> <code>${item.text}</code>`;
   if (IS_REMOTE) return name;
   return html`<details onToggle=${(event) => setIsOpen(event.target.open)}>
     <summary>${name}</summary>

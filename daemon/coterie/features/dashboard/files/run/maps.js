@@ -6,7 +6,7 @@ import { IS_REMOTE } from "../router.js";
 import { FailedItems, buildListPath, nameItem } from "./faileditems.js";
 import { History } from "./history.js";
 
-const ACTIVITIES = { preparing: "preparing", ready: "waiting for items", absent: "" };
+const ACTIVITIES = { preparing: "preparing", ready: "waiting for items", absent: "has left" };
 
 /** Return a run's jobs, with each map's own job standing for its parts. */
 export function mergeMapJobs({ jobs, maps }) {
@@ -62,11 +62,18 @@ function Progress({ run, map }) {
     </div>`;
 }
 
+function describeDownload(run, map) {
+  if (map.has_outputs) return { what: "files and output", extension: "zip", query: "?files=true" };
+  if (run.is_command) return { what: "standard output", extension: "txt", query: "" };
+  return { what: "results", extension: "jsonl", query: "" };
+}
+
 function Download({ run, map }) {
   const name = shortenRunId(run.run);
+  const { what, extension, query } = describeDownload(run, map);
   return html`<p class="download">
-    <a href=${withSession(`${buildListPath(run, map)}/output`)} download="${name}.${run.is_command ? "txt" : "jsonl"}">
-      Download the ${run.is_command ? "standard output" : "results"} of ${formatCount(map.done, "item")}</a>
+    <a href=${withSession(`${buildListPath(run, map)}/output${query}`)} download="${name}.${extension}">
+      Download the ${what} of ${formatCount(map.done, "item")}</a>
     ${run.is_command ? html` <${Command} text="coterie output ${name}" />` : null}
   </p>`;
 }
@@ -76,11 +83,11 @@ function Machines({ run, map }) {
   const { data } = useLiveQuery(isRunning && !IS_REMOTE && `${buildListPath(run, map)}/current`, (change) => change.runs.includes(run.run));
   const current = new Map(Object.entries(data?.items ?? {}));
   return html`<table aria-label="Machines">
-    <${TableHead} names=${["Machine", "Done", "Failed", "Rate", ...(isRunning ? ["Now"] : [])]} />
+    <${TableHead} names=${["Machine", "Done", ...(map.failed ? ["Failed"] : []), "Rate", ...(isRunning ? ["Now"] : [])]} />
     <tbody>${map.machines.map((machine) => html`<tr key=${machine.name}>
       <td><b>${machine.name}</b></td>
       <td class="number" data-label="done">${machine.done.toLocaleString("en")}</td>
-      <td class="number is-failure" data-label="failed">${machine.failed ? machine.failed.toLocaleString("en") : null}</td>
+      ${map.failed ? html`<td class="number is-failure" data-label="failed">${machine.failed ? machine.failed.toLocaleString("en") : null}</td>` : null}
       <td class="number">${machine.rate ? formatRate(machine.rate) : null}</td>
       ${isRunning ? html`<td class="wide"><${Activity} run=${run} map=${map} machine=${machine} items=${current.get(machine.name) ?? []} /></td>` : null}
     </tr>`)}</tbody>
