@@ -44,7 +44,6 @@ from coterie.cluster.overview.views import (
     RunRow,
     RunRowsView,
 )
-from coterie.cluster.runs.commands import is_command_or_map
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.cluster.views import JobView, RunView
 from coterie.formats.short_names import matches_tail, name_run
@@ -377,7 +376,7 @@ class OverviewService:
             name=job.name,
             requested_by=self._rows.name_requester(entry),
             inputs=inputs if asks else None,
-            is_internal=is_command_or_map(entry.run),
+            is_internal=run.is_command or any(job.id in (each.dispatcher, *each.parts) for each in run.maps),
         )
 
 

@@ -27,14 +27,16 @@ def show_run(run: RunView, withheld: Collection[str]) -> Document:
         else _keep(job, _JOB_FIELDS, _RESULT_FIELDS)
         for job in run.jobs
     ]
-    maps = [_show_list(entry) for entry in run.maps if entry.dispatcher and entry.dispatcher not in withheld]
+    lists = (entry for entry in run.maps if entry.dispatcher and entry.dispatcher not in withheld)
+    maps = [_show_list(entry, is_command=run.is_command) for entry in lists]
     return _keep(run, _RUN_FIELDS, "is_shadow is_command") | {"jobs": jobs, "maps": maps}
 
 
-def _show_list(entry: MapView) -> Document:
-    """The logs have the same errors. Items are inputs, so a link shows only their numbers."""
+def _show_list(entry: MapView, *, is_command: bool) -> Document:
+    """Show no more than the logs have: the errors, and the items of a command, but not those of a Python map."""
+    item_fields = "number record text" if is_command else "number record"
     errors = [
-        _keep(group, "error count") | {"examples": [_keep(item, "number record") for item in group.examples]}
+        _keep(group, "error count") | {"examples": [_keep(item, item_fields) for item in group.examples]}
         for group in entry.errors
     ]
     return _keep(entry, _MAP_FIELDS, "dispatcher problem history") | {"errors": errors}
