@@ -22,7 +22,8 @@ def open_directory(top: Path, names: Sequence[str], *, creates: bool = False) ->
             if creates:
                 with suppress(FileExistsError):
                     os.mkdir(name, dir_fd=descriptor)
-            descriptor, parent = os.open(name, _DIRECTORY_FLAGS, dir_fd=descriptor), descriptor
+            parent = descriptor
+            descriptor = os.open(name, _DIRECTORY_FLAGS, dir_fd=parent)
             os.close(parent)
         yield descriptor
     finally:

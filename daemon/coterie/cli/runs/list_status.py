@@ -94,6 +94,4 @@ def _iter_hints(run: RunDocument, entry: MapDocument | None) -> Iterator[str]:
     if run.get("is_command"):
         yield f"output: coterie output {name}{'' if run['ended_at'] else ' --follow'}"
     if run["ended_at"] and (run["status"] != "success" or errors):
-        yield (
-            f"retry: coterie exec --resume {name}" if run.get("is_command") else f"retry: coterie rerun {name} --failed"
-        )
+        yield "retry: coterie " + (f"exec --resume {name}" if run.get("is_command") else f"rerun {name} --failed")

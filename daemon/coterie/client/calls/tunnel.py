@@ -49,7 +49,7 @@ class Tunnel:
                 self.close()
                 try:
                     self._connect()
-                except BaseException:
+                except BaseException:  # Ctrl-C must not leave ssh running either
                     self.close()
                     raise
             return self._directory / SOCKET_NAME

@@ -81,7 +81,7 @@ class Addition:
         if membership is not None and membership.coterie != client.status()["coterie"]:
             hint = (
                 f"to add machines to that one, set COTERIE_SOCKET={host.remote_socket}; "
-                "to move it here for good, run `coterie leave` there, and delete its data directory"
+                "to move it to this coterie, run `coterie leave` there, and delete its data directory"
             )
             raise UserError("it belongs to another coterie", hint)
         is_member = membership is not None and find_member(client, membership.peer) is not None

@@ -153,7 +153,7 @@ def install(name: str, archive: str) -> str:
         if not find_release(name):
             try:
                 _create_environment(releases / name, base64.b64decode(archive))
-            except BaseException:
+            except BaseException:  # a host stays unchanged, also if the command is interrupted
                 shutil.rmtree(releases / name, ignore_errors=True)
                 for directory in new_dirs:
                     with suppress(OSError):  # it has got other content meanwhile

@@ -59,7 +59,7 @@ class ListDelivery:
         self._stack.enter_context(self._delivery.open())
         self._stack.enter_context(closing(self._outputs))
         spool = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
-        self._reader = ListReader(self._source, spool, self._warn, is_ordered=not self._options.is_unordered)
+        self._reader = ListReader(self._source, spool, _warn, is_ordered=not self._options.is_unordered)
         self._stack.callback(self._display.close)
         self._added = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
         """A line for each delivered item that has added others: the position of the first, and their texts."""
@@ -90,10 +90,6 @@ class ListDelivery:
         """Deliver all that is committed now. If another attempt has won meanwhile, this compares its results."""
         for records in self._reader.iter_rest():
             self._write_all(records)
-
-    def _warn(self, notice: str) -> None:
-        self._display.clear()
-        print_message(f"warning: {notice}")
 
     def _write_all(self, records: Iterator[Record]) -> None:
         with self._defer_interruption():
@@ -216,6 +212,10 @@ class ListDelivery:
         self._added.seek(0)
         for start, texts in map(json.loads, self._added):
             yield from enumerate((Item(text, shift=shift) for text in texts), start)
+
+
+def _warn(notice: str) -> None:
+    print_message(f"warning: {notice}")
 
 
 def _describe_result(row: Row) -> ItemResult:
