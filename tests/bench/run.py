@@ -1,6 +1,20 @@
 """Run the benchmarks in sequence, each in its own process: `python tests/bench/run.py [NAME]... [--json]`.
 
 Prints each figure with its goal, verdict and floor. Exits with 1 if a goal was missed or a benchmark failed.
+
+Requirements:
+  split         Downloads NetworkX and pytest-split from PyPI.
+  exec          GNU time and the Git history. It compares with GNU parallel, rsync and an interpreter with HyperQueue
+                in HYPERQUEUE_PYTHON, if it finds them.
+  blobs         Kubo's `ipfs` on PATH.
+  organization  `gitea` on PATH.
+  traffic, polling, distant
+                Root.
+  job_start, webhook, back_to_back
+                The Git history, from which they build a baseline.
+  replay        act, on PATH or in ACT, with ACT_OPTIONS. It times a project's last 20 pull requests and merges against
+                act and the bare commands, both without a sandbox. bench_replay.py describes its input, whose job must
+                pass on those changes, and cache one path under the hash of one file.
 """
 
 import argparse
@@ -165,7 +179,7 @@ def run(names: Sequence[str], effort: Effort, as_json: bool) -> bool:
 
 def main() -> int:
     """Run the benchmarks and return the exit code."""
-    parser = argparse.ArgumentParser(description="Measures speed and memory on this machine.")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"any of {', '.join(BENCHES)} (default: all)")
     options = parse(parser, None)
     if unknown := set(options.names) - BENCHES.keys():

@@ -1,4 +1,17 @@
-"""Locates the conformance data. It is third-party data, so it is stored outside the checkout."""
+"""Locates the conformance data. It is third-party data, so it is stored outside the checkout.
+
+CONFORMANCE_DIR needs these files, which come from MIT-licensed projects on GitHub:
+
+- expressions/*.json and reader/*.yml: copies of expressions/testdata and workflow-parser/testdata/reader in
+  actions/languageservices.
+- cron_cases.json: the tests of actions/languageservices.
+- act_exprparser.json, act_workflowpattern.json and act_expected.json: pkg/exprparser, pkg/workflowpattern and
+  pkg/runner/testdata of nektos/act. Also set ACT_CHECKOUT to a checkout.
+- runner_commands.json and runner_file_commands.json: the tests of actions/runner.
+
+The top-level JSON files were extracted from test code, and no script rebuilds them. One more test needs the absolute
+path of a checkout of actions/github-script at `v8` in SCRIPT_ACTION_CHECKOUT.
+"""
 
 import json
 import os
@@ -16,7 +29,7 @@ def find_data() -> Path:
     if configured := os.environ.get("CONFORMANCE_DIR"):
         if not Path(configured, "expressions").is_dir():
             raise FileNotFoundError(
-                f"CONFORMANCE_DIR={configured} has no conformance data; see docs/contributing/tests.md"
+                f"CONFORMANCE_DIR={configured} has no conformance data; see tests/conformance/shared_data.py"
             )
         return Path(configured).resolve()
     candidates = [parent / "shared" / "conformance" for parent in CHECKOUT.parents]
@@ -27,7 +40,7 @@ CONFORMANCE_DIR = find_data()
 
 needs_shared_data = pytest.mark.skipif(
     not CONFORMANCE_DIR.is_dir(),
-    reason="the conformance data was not found: set CONFORMANCE_DIR (see docs/contributing/tests.md)",
+    reason="the conformance data was not found: set CONFORMANCE_DIR (see tests/conformance/shared_data.py)",
 )
 
 

@@ -40,7 +40,7 @@ Distributed maps and `coterie exec`:
   coterie.features.exec.items:ITEM_BYTES_MAX: Size of one item
   coterie.formats.lists.plan:GROUP_ITEMS_MAX: Items that share an output directory with `--batch-size`
   coterie.features.exec.lists.inputs:PACKS_MAX:
-    Total size of the files of `--each-file`, as a multiple of the setting `blob_bytes_max`
+    Total size of the files of `--each-file` or `--each-chunk`, as a multiple of the setting `blob_bytes_max`
   coterie.formats.lists.pilots:PILOTS_MAX: Machines that run a list, or slots if it has resource labels
   coterie.formats.lists.pilots:SPARE_PILOTS: Machines or such slots that can join a list after its submission
   coterie.features.items.ledger.ledger:LANES_PER_SLOT_MAX: Items that share one slot with `--jobs`
