@@ -47,7 +47,8 @@ def _project(tmp_path, monkeypatch):
 def test_options_reach_the_plan(options: str, fields: dict) -> None:
     plan = Submitted([*options.split(), *EACH]).read_json(name_list("command"), PLAN_MEMBER)
     growth = {} if "is_grouped" in fields else {"can_add": True, "items_max": TOTAL + 100_000}
-    assert plan == {**asdict(Plan(TOTAL, **growth | fields)), "pack_starts": []}
+    expected = Plan(TOTAL, **growth | fields, has_outputs="--output" in options)
+    assert plan == {**asdict(expected), "pack_starts": []}
 
 
 @pytest.mark.parametrize(("percent", "total", "allowed"), [(10, 50, 5), (3.9, 50, 1), (0.57, 10_000, 57)])
