@@ -277,8 +277,8 @@ class Session:
             print_message(f"cancelled; to continue: {self.delivery.format_retry(run_id)}")
             if self.delivery.failed_file is not None:  # its list is of use only with the other items' output
                 deliver(wait_until_stopped(self.client, self.client.run(run_id)))
-            else:
-                print_message(f"for what has finished: {self.delivery.format_delivery(run_id)}")
+            elif self.delivery.done is None:  # otherwise, items would count as done once a terminal has shown them
+                print_message(f"for what has finished: {format_output(run_id)}")
             return INTERRUPTED
         except UserError as error:
             error.hint = f"the run continues; for its output: {self.delivery.format_delivery(run_id)} --follow"
