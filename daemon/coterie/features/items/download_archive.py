@@ -77,15 +77,24 @@ def _iter_files(record: Record, outputs: OutputReader) -> Iterator[tuple[FileEnt
 
 
 def _name_member(archive: ZipFile, entry: FileEntry, number: int) -> ZipInfo | None:
-    """Return None for a directory that is there already. A file whose name is taken gets its item's number."""
+    """Return None for a directory that is there already. A name that is taken gets the item's number."""
     path = PurePosixPath(entry.name.replace("\\", "/"))  # Windows also divides names at a backslash
     if ".." in path.parts:
         raise UserError(f"the file {entry.name!r} leads out of its directory", _USE_COMMAND)
     if len(archive.filelist) >= FILES_MAX:
         raise UserError(f"a download can have {FILES_MAX:,} files", _USE_COMMAND)
     info = build_info(entry)
-    if entry.is_directory and info.filename in archive.NameToInfo:
-        return None
-    while info.filename in archive.NameToInfo:
-        info.filename += f".batch-{number:03}"
+    suffix = f".batch-{number:03}"
+    *directories, name = info.filename.split("/")  # the name of a directory is empty
+    parent = ""
+    for directory in directories:
+        parent += directory
+        while parent in archive.NameToInfo:  # another item has a file there
+            parent += suffix
+        parent += "/"
+    info.filename = parent + name
+    if entry.is_directory:
+        return None if info.filename in archive.NameToInfo else info
+    while info.filename in archive.NameToInfo or f"{info.filename}/" in archive.NameToInfo:
+        info.filename += suffix
     return info
