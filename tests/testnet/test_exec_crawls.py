@@ -124,6 +124,19 @@ def test_chunks_and_changes_are_done_once(user) -> None:
     assert (user.tree / "log").read_text() == "1\n2\n3\n4\n"
 
 
+def test_results_for_a_file_are_not_spent_on_a_terminal(user) -> None:
+    user.write("list", "a\n")
+    arguments = ("--each", "list", "--done", "list.done", "echo")
+    with (user.home / "results").open("ab") as results:
+        finish(user.start(*arguments, stdout=results), 0)
+    user.write("list", "a\nb\n")
+    terminal, device = os.openpty()
+    with open(terminal, "rb"), open(device, "wb") as stdout:
+        assert "append to it" in finish(user.start(*arguments, stdout=stdout), 2)[1]
+        assert "append to it" in finish(user.start("--done", "list.done", verb="output", stdout=stdout), 2)[1]
+    assert user.run(*arguments)[0] == b"b\n"
+
+
 def test_an_endless_crawl_stops_and_continues(user) -> None:
     user.write("seeds", "1\n")
     options = ("--each", "seeds", "--max-items", "4")
@@ -131,6 +144,7 @@ def test_an_endless_crawl_stops_and_continues(user) -> None:
     assert stdout == b"1\n2\n3\n4\n"
     assert "--max-items 4" in messages
     assert (user.tree / "rest").read_text() == "5\n"
+    assert "add --done " in user.run("--resume", find_run(messages), code=2)[1]
     assert user.run("--resume", find_run(messages), "--done", "site.done", code=1)[0] == b"5\n6\n7\n8\n"
     assert user.run(*options, "--done", "site.done", "--env", "LAST=10", *COUNT)[0] == b"1\n9\n10\n"
     lines = map(json.loads, (user.tree / "site.done").read_text().splitlines())

@@ -181,6 +181,8 @@ def exec_command(
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json and is_waiting, change_target)
     _require_distinct(options.done, failed)
     with _open_scratch() as scratch, _open_done(options.done) as done:
+        if done is not None and is_waiting:
+            done.require_lasting_output()
         session = Session(get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)
     context.exit(code)
@@ -240,6 +242,8 @@ def output_command(
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
     _require_distinct(done, failed)
     with _open_scratch() as scratch, _open_done(done) as done_file:
+        if done_file is not None:
+            done_file.require_lasting_output()
         delivery = replace(delivery, done=done_file, is_reading=True)
         session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
         code = (

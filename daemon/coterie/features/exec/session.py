@@ -1,6 +1,7 @@
 """One use of `coterie exec` or `coterie output`: it starts, schedules, resumes or reads a run."""
 
 import os
+import shlex
 import sys
 import threading
 from collections.abc import Callable
@@ -91,6 +92,8 @@ class Session:
         run = self.client.submit(request)
         if done is not None and not self.detach:
             done.note_attended(run["run"])
+        if done is not None:
+            write_record(f"done {run['run']}", str(done.path.absolute()))
         if options.outputs:
             write_record(f"run {run['run']}", self.delivery.destination)
         target = self.delivery.change_target
@@ -137,6 +140,7 @@ class Session:
         found = named or self._find_run(target)
         run = self.client.run(found["run"])
         self._check_list_options(run)
+        self._require_same_record(found)
         has_tolerated = run["status"] == "success" and _has_queue(run) and run["maps"][0]["failed"]
         if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
             wait_until_stopped(self.client, run)
@@ -188,6 +192,14 @@ class Session:
         if self.delivery.list_options and not _has_queue(run):
             raise UserError(
                 f"{self.delivery.list_options} can be used only for a list that machines of 0.7.0 have run", "omit it"
+            )
+
+    def _require_same_record(self, found: "ExecRunDocument") -> None:
+        """A retry without it would print the finished items again, and the next command would repeat the others."""
+        path = read_record(f"done {found['first_run']}")
+        if path is not None and self.delivery.done is None:
+            raise UserError(
+                "the run was started with --done", f"repeat its command, or add --done {shlex.quote(str(path))}"
             )
 
     def _find(self, target: str | None) -> "ExecRunDocument":

@@ -75,6 +75,14 @@ class DoneFile:
             )
         self._append(encode_line(command=command))
 
+    def require_lasting_output(self) -> None:
+        """Items that a terminal has shown would count as done, and never reach the file that has the others."""
+        if sys.stdout.isatty() and self.record.has_printed and self.record.output:
+            raise UserError(
+                f"the items in {self.path} have printed to a file, but the rest would go to this terminal",
+                "append to it with >>, or add `| cat` to get them only here",
+            )
+
     def check_output(self, stdout: StandardOutput) -> None:
         """Call it before the first item is delivered."""
         status = stdout.stat_file()
