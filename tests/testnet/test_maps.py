@@ -146,6 +146,12 @@ steps:
     items: [1]
     step: {type: shell, run: "false"}
 """
+OUTPUTS = """
+coterie: 1
+steps:
+  add: {type: process, expression: "2"}
+outputs: {said: "${{ steps.add.result }}"}
+"""
 NESTED = """
 coterie: 1
 id: nested
@@ -311,6 +317,14 @@ def test_other_types_of_step_and_maps_of_maps_are_distributed(cluster, tmp_path)
     assert run.results["nested"] == [[1, 2], []]
     assert set(run.results) == {"echo", "nested"}
     assert "hunter2" not in "".join(run.logs("echo"))
+
+
+@pytest.mark.parametrize("placement", ["job", "run"])
+def test_the_outputs_of_a_file_reach_any_caller(cluster, tmp_path, placement: str) -> None:
+    (tmp_path / "flow.yml").write_text(OUTPUTS)
+    run = Client(cluster.founder.socket).submit(tmp_path / "flow.yml", placement=placement, source=False)
+    assert run.result() == {"said": 2}
+    assert Client(cluster.founder.socket).run(run.id).result() == {"said": 2}
 
 
 def test_a_map_of_maps_runs_from_the_queue(cluster, load, tmp_path) -> None:

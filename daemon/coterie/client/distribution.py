@@ -10,9 +10,9 @@ from coterie.client.member_slots import count_member_slots
 from coterie.client.request import PreparedWorkflow
 from coterie.client.requirements import read_requirements
 from coterie.engine.distributed.checks import NotDistributableError, Placement
-from coterie.engine.distributed.document import Distribution
+from coterie.engine.distributed.document import Distribution, add_outputs_step
 from coterie.engine.distributed.job_builder import list_labels
-from coterie.engine.distributed.payload import QueueOptions, RunOptions
+from coterie.engine.distributed.payload import WORKFLOW_JOB_ID, QueueOptions, RunOptions
 from coterie.engine.functions.values import encode_value
 from coterie.engine.handle import Handle
 from coterie.engine.nested_handles import find_handles
@@ -73,7 +73,7 @@ def choose_distribution(
     options = RunOptions(
         requirements=read_requirements(prepared.requirements, prepared.tree),
         returned_steps=sorted({handle.step for handle in find_handles([prepared.returned])}),
-        returns=_encode_returned(prepared.returned),
+        returns=_encode_value_of(prepared, placement),
         queue=queue,
     )
     return Distribution(
@@ -124,6 +124,16 @@ def _require_same_python(members: Sequence[MemberDocument], jobs: Iterable[Seque
 
 def _needs_current_release(prepared: PreparedWorkflow) -> bool:
     return bool(prepared.requirements) or any("rate" in step for step in iter_all_steps(prepared.document["steps"]))
+
+
+def _encode_value_of(prepared: PreparedWorkflow, placement: Placement) -> str:
+    """A workflow that returns nothing has its outputs as its value. One reference cannot name several steps."""
+    steps = [step.id for step in add_outputs_step(prepared.spec).steps if step.type == "output"]
+    if prepared.returned is not None or not steps:
+        return _encode_returned(prepared.returned)
+    if placement == "run":
+        steps = [WORKFLOW_JOB_ID]
+    return json.dumps({"$result": steps[0]}) if len(steps) == 1 else ""
 
 
 def _encode_returned(returned: Any) -> str:
