@@ -241,7 +241,10 @@ def check_churn(cluster: ThreeDaemonCluster, tmp_path) -> None:
     open_gate(3)
 
     def list_pushes() -> list[str]:
-        return [run["status"] for run in staying.client.runs(10)["runs"] if run["event"] == "push"]
+        """While the drain moves the polling, two machines can start the push. Only one of those runs counts."""
+        runs = staying.client.runs(10)["runs"]
+        counting = (run for run in runs if "was started for the same trigger" not in run["jobs"][0]["reason"])
+        return [run["status"] for run in counting if run["event"] == "push"]
 
     until(list_pushes, ["success"].__eq__, WAIT_S_MAX)
     (tmp_path / "gate-4").touch()

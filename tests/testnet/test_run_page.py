@@ -205,6 +205,6 @@ steps:
     """
     text, jobs, violations = visit(daemon, chromium, f"/runs/{run}", script)
     assert "1 of 2 done, 1 failed" in text
-    assert 'fetch[1] "<i>b</i>"' in text
+    assert 'fetch[1]: "<i>b</i>"' in text
     assert jobs == "1"
     assert violations == []
