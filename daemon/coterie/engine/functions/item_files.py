@@ -3,7 +3,6 @@
 A reference to such a file names an artifact that does not exist, and that only says which item has the file.
 """
 
-import io
 import re
 import shutil
 import stat
@@ -43,16 +42,14 @@ class ItemFiles:
 
     def add(self, record: Record) -> None:
         """Keep the files of a record that is at hand."""
-        row, data = record
+        row = record.row
         if row.position in self._added or not (row.files or row.parts):
             return
         self._added.add(row.position)
         if row.parts:
             self._archives[row.position] = row.parts
-        start = row.stdout_size
-        for entry in row.files:
-            self._write(entry, io.BytesIO(data[start : start + entry.size]))
-            start += entry.size
+        for entry, content in record.iter_files():
+            self._write(entry, content)
 
     def extract(self, position: int) -> None:
         if position not in self._added:

@@ -21,7 +21,7 @@ from coterie_protocols.names import ITEMS_SUFFIX
 async def run_nested_map(work: JobAssignment, pilot: ExecutionHost, index: int, item: Json) -> bytes:
     """Return the JSON of an outer item's result. Raise StepFailed once the inner items have had all their retries.
 
-    Each item needs an engine of its own, because all executions have the run's ID, with which idempotency keys begin.
+    Each item needs its own engine, because all executions have the run's ID, with which idempotency keys begin.
     The engines share the workers, directories and output of the `pilot`.
     """
     lanes = int(work.needs[work.step + ITEMS_SUFFIX].outputs[LANES_OUTPUT])

@@ -71,7 +71,7 @@ class Progress:
         self._is_drawn = True
 
     def _format(self, report: HostReport, width: int = sys.maxsize) -> str:
-        mark, color = STATUS_STYLES[{None: "waiting", True: "success", False: "failure"}[report.is_ok]]
+        mark, color = STATUS_STYLES[_get_status(report)]
         text = f"{flatten_line(report.host).ljust(max(map(len, self.reports)))}  {flatten_line(report.state)}"
         return f"{colorize(mark, color, sys.stderr)} {truncate_middle(text, width - 3)}"
 
@@ -99,3 +99,9 @@ class Progress:
         for report in self.reports.values():
             if report.error:
                 print_message(f"error: {report.host}: {report.error}" + (report.hint and f"\nhint: {report.hint}"))
+
+
+def _get_status(report: HostReport) -> str:
+    if report.is_ok is None:
+        return "waiting"
+    return "success" if report.is_ok else "failure"

@@ -64,16 +64,12 @@ def iter_archive(records: Iterable[Record], outputs: OutputReader, stdout: IO[by
 
 
 def _iter_files(record: Record, outputs: OutputReader) -> Iterator[tuple[FileEntry, IO[bytes]]]:
-    row, data = record
-    if row.has_archived_files:
-        source = outputs.open_archive(row.parts)
+    if record.row.has_archived_files:
+        source = outputs.open_archive(record.row.parts)
         for entry, info in iter_entries(source):
             with source.open(info) as content:
                 yield entry, content
-    start = row.stdout_size
-    for entry in row.files:
-        yield entry, io.BytesIO(data[start : start + entry.size])
-        start += entry.size
+    yield from record.iter_files()
 
 
 def _name_member(archive: ZipFile, entry: FileEntry, number: int) -> ZipInfo | None:

@@ -3,6 +3,7 @@
 Commands and executors import this module, so it depends only on the standard library.
 """
 
+import io
 import json
 import os
 import re
@@ -112,6 +113,13 @@ class Record(NamedTuple):
 
     def encode(self) -> bytes:
         return encode_frame(self.row.to_json(), self.data)
+
+    def iter_files(self) -> Iterator[tuple[FileEntry, io.BytesIO]]:
+        """Yield the files that follow the standard output in `data`. Those in an archive are not among them."""
+        start = self.row.stdout_size
+        for entry in self.row.files:
+            yield entry, io.BytesIO(self.data[start : start + entry.size])
+            start += entry.size
 
 
 def encode_frame(value: object, data: bytes = b"") -> bytes:

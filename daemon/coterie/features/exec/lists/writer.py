@@ -2,7 +2,6 @@
 
 import base64
 import codecs
-import io
 import json
 from datetime import UTC, datetime
 from itertools import chain
@@ -43,14 +42,12 @@ class ResultWriter:
 
     def _write_files(self, record: Record) -> list[str]:
         """Return the names of those that are not directories."""
-        row, data = record
+        row = record.row
         if row.has_archived_files:
             return self._files.extract(self._outputs.open_archive(row.parts), row.number)
         names: list[str] = []
-        start = row.stdout_size
-        for entry in row.files:
-            name = self._files.write(entry, io.BytesIO(data[start : start + entry.size]), row.number)
-            start += entry.size
+        for entry, content in record.iter_files():
+            name = self._files.write(entry, content, row.number)
             if not entry.is_directory and name != CHANGE_FILE:
                 names.append(name)
         return names

@@ -37,15 +37,13 @@ def write_segment(file: IO[bytes], records: Sequence[Record]) -> None:
             outputs = (data[: row.stdout_size] for row, data in inline if row.stdout_member == member)
             _add_bytes(archive, member, b"".join(outputs))
         names: set[str] = set()
-        for row, data in inline:
-            start = row.stdout_size
-            for entry in row.files:
+        for record in inline:
+            for entry, content in record.iter_files():
                 name = escape_name(entry.name)
-                suffix = _choose_suffix(name, row.position, names)
+                suffix = _choose_suffix(name, record.row.position, names)
                 if not (suffix and entry.is_directory):
-                    add_entry(archive, entry, io.BytesIO(data[start : start + entry.size]), suffix)
+                    add_entry(archive, entry, content, suffix)
                 names.add(name + suffix)
-                start += entry.size
 
 
 def _choose_suffix(name: str, position: int, taken: set[str]) -> str:
