@@ -13,8 +13,8 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 import coterie.node.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.cli.main import GC_THRESHOLD
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from nightly.plugin import ProgressPlugin
 from support import real_daemon, tiers, timeouts
 from support.browser import Browser, get_browser

@@ -13,9 +13,9 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from bench.figures import Effort, Figure, main
-from coterie.actions.source.tree import pack_for_run
 from coterie.node.ports.blobs import StoredBlob
 from coterie.node.store.blobs import BlobStore
+from coterie.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid
 
 ROOT: Final = Path(__file__).resolve().parents[2]

@@ -17,7 +17,7 @@ if __name__ == "__main__":
 from bench.figures import Effort, Figure, main
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.reports.search import ReportSearch
-from coterie.actions.sandbox.workspace import Workspace, make_workspace
+from coterie.sandbox.workspace import Workspace, make_workspace
 from coterie_protocols.scheduling.tasks.step_records import JobSteps, encode_steps
 
 COUNT: Final = 100_000

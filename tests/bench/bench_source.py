@@ -22,8 +22,8 @@ if __name__ == "__main__":
 from bench.bench_cache import write_source_files
 from bench.figures import Effort, Figure, main
 from bench.testnets import make_client, make_workflow, testnet, wait_until
-from coterie.actions.source.tree import pack_for_run
 from coterie.app.testnet.state import PeerState
+from coterie.source.tree import pack_for_run
 from coterie_protocols.formats.unixfs import compute_file_cid
 
 FILES: Final = {Effort.QUICK: 1_000, Effort.NORMAL: 5_000, Effort.LONG: 20_000}

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from namespaces.lab import Lab, Machine, Switch, require_lab
 from support.node_packages import get_cache_dir
 from support.ordinary_user import NOBODY

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.app.init_and_join import init_coterie
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from support.ordinary_user import NOBODY
 from support.real_daemon import DaemonProcess, kill_on_exit, make_isolated_env
 from support.ssh_server import serve_ssh

@@ -7,8 +7,8 @@ from typing import Final
 
 import trio
 
-from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid

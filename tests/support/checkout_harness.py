@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from coterie.actions.source.tree import pack_for_run
+from coterie.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid
 from coterie_protocols.stimuli import TaskResult
 from support.runner_harness import RunnerHarness, make_single_job_workflow

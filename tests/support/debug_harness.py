@@ -16,12 +16,12 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_e
 from coterie.actions.runner.output.step_records import StepResult
 from coterie.actions.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie.actions.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
-from coterie.actions.source.tree import pack_for_run
 from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie.client.debugging import DebugClient
 from coterie.formats.debug_protocol import Data, DebugChannel, Request, touches_job
 from coterie.node.ports.debugger import PausedJob, PauseRules
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.source.tree import pack_for_run
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata

@@ -13,11 +13,11 @@ import anyio
 import psutil
 import pytest
 
-from coterie.actions.sandbox.spawner import SpawnedCommand, Spawner
 from coterie.engine.context import CONTEXT, ExecutionContext
 from coterie.engine.model import Json, StepSpec, StepState
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Resources, Services, StepCall, StepExecutor
+from coterie.sandbox.spawner import SpawnedCommand, Spawner
 
 PATH = os.environ["PATH"]
 WAIT_S_MAX = 60.0

@@ -8,7 +8,7 @@ from unittest.mock import patch
 
 from trio._core import _thread_cache
 
-from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNET, LIBC
+from coterie.sandbox.processes.system_calls import CLONE_NEWNET, LIBC
 from namespaces.lab import Machine
 
 GREETING = "hello"

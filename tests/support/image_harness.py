@@ -7,8 +7,8 @@ from pathlib import Path
 
 from coterie.actions.runner.job_images.store import ImageIndex
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.sandbox.isolation.strict import StrictSettings
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation.strict import StrictSettings
 from coterie_protocols.effects import StartTask
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.planning.job_images import pin_images

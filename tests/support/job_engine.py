@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.container_engine import require_container_engine

@@ -20,8 +20,8 @@ Workflows:
     through.
   coterie_protocols.workflow.planning.task_specs:NAMED_BYTES_MAX:
     Job IDs and names of one workflow or matrix. Above this, jobs are shown by ID.
-  coterie.actions.source.work_tree:FILES_MAX: Modified and new files in a source tree
-  coterie.actions.source.work_tree:BYTES_MAX: Total size of the modified and new files in a source tree
+  coterie.source.work_tree:FILES_MAX: Modified and new files in a source tree
+  coterie.source.work_tree:BYTES_MAX: Total size of the modified and new files in a source tree
 
 Job state:
   coterie.features.state.snapshots:STATE_BYTES_MAX: Total size of the files, without holes
@@ -62,7 +62,7 @@ Distributed maps and `coterie exec`:
   coterie.features.exec.workflow:INVOCATION_BYTES_MAX: Size of the command with its `--env` and `--setup`
 
 Jobs and steps:
-  coterie.actions.sandbox.processes.split_overlays:COPIED_BYTES_MAX:
+  coterie.sandbox.processes.split_overlays:COPIED_BYTES_MAX:
     Files that an ordinary user's job can replace directly in a system directory that contains a mount
   coterie.actions.runner.jobs.runner_settings:JOB_MINUTES: Default of a job's `timeout-minutes`
   coterie_protocols.names:OUTPUTS_MAX: Outputs of a job on a coterie
@@ -97,13 +97,13 @@ Artifacts and caches:
   coterie.node.peer.running_tasks:RETURN_S_MAX: Wait for a machine that has an artifact to return
 
 Sandbox:
-  coterie.actions.sandbox.processes.limits:POLL_INTERVAL_S:
+  coterie.sandbox.processes.limits:POLL_INTERVAL_S:
     Interval between measurements of a job's disk use and, without control groups, its memory and processes
-  coterie.actions.sandbox.network.network_helper:CONNECTIONS_MAX:
+  coterie.sandbox.network.network_helper:CONNECTIONS_MAX:
     Open connections from a job's own network to the machine's localhost. Further connections wait.
-  coterie.actions.sandbox.network.machine_ports:POLL_INTERVAL_S:
+  coterie.sandbox.network.machine_ports:POLL_INTERVAL_S:
     Delay until a job can reach a server that the machine has just started
-  coterie.actions.sandbox.isolation.token_files:SETTINGS_BYTES_MAX:
+  coterie.sandbox.isolation.token_files:SETTINGS_BYTES_MAX:
     Size of a system file that the strict sandbox searches for logins
 
 Images of labels:
@@ -143,8 +143,8 @@ Result reuse and warm starts:
 
 Local runs and debugging:
   coterie.app.local.store.directories:FINISHED_RUNS_MAX: Finished local runs that are kept
-  coterie.actions.source.history:UNPUSHED_COMMITS_MAX: Unpushed commits in a local run's checkout
-  coterie.actions.source.history:SMALL_REPOSITORY_BYTES:
+  coterie.source.history:UNPUSHED_COMMITS_MAX: Unpushed commits in a local run's checkout
+  coterie.source.history:SMALL_REPOSITORY_BYTES:
     Size of a repository without submodules whose whole history a local run can fetch
   coterie.features.prediction.program_calls:JOB_BYTES_MAX: Files that `coterie run --dry-run` reads for each job
   coterie.cli.debug.local_debugger:PAUSE_S_MAX: Pause of a local job

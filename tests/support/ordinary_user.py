@@ -7,8 +7,8 @@ import sys
 import tempfile
 from pathlib import Path
 
-from coterie.actions.sandbox.isolation.isolation import list_runtime_paths
-from coterie.actions.sandbox.processes.system_calls import (
+from coterie.sandbox.isolation.isolation import list_runtime_paths
+from coterie.sandbox.processes.system_calls import (
     CLONE_NEWNS,
     MS_PRIVATE,
     MS_REC,

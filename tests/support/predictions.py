@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
-from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles
+from coterie.sandbox.isolation.isolation import Confinement, Isolation
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata

@@ -27,7 +27,7 @@ from unittest.mock import Mock
 
 import click
 
-from coterie.actions.sandbox.processes.system_calls import CLONE_NEWNET, enter_namespace
+from coterie.sandbox.processes.system_calls import CLONE_NEWNET, enter_namespace
 
 STDIO_COUNT = 3
 PRELOADED_MODULES = ("anyio._backends._trio", "coterie.app.app", "pydantic.v1", "rich.console", "rich.table")

@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.sandbox.processes.system_calls import (
+from coterie.sandbox.processes.system_calls import (
     CLONE_NEWNET,
     CLONE_NEWNS,
     MS_PRIVATE,

@@ -14,7 +14,6 @@ import trio
 from coterie.actions.runner.jobs.contexts import JobAttempt, JobConfig
 from coterie.actions.runner.service.gateway import Gateway, open_gateway
 from coterie.actions.runner.service.gh_config import GhConfig
-from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from coterie.features.relay.connection import RelayConnection
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.grant import Grant
@@ -26,6 +25,7 @@ from coterie.forge.credentials.tokens import Token
 from coterie.forge.hosts import Host
 from coterie.forge.shared_actions import SharingRepositories
 from coterie.node.ports.relay import JobToken
+from coterie.sandbox.workspace import Workspace, make_workspace
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.planning.plan import plan_workflow

@@ -14,10 +14,10 @@ from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.runner import LocalRunner
 from coterie.actions.runner.runs.workflow_instance import RunValues, WorkflowInstance
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.cluster.runs.reuse import TaskLookup
 from coterie.node.peer.artifact_store import BlobArtifactStore
 from coterie.node.ports.relay import TOKEN_PREFIX, JobToken
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Artifact, Cache, Done, RunId

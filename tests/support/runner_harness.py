@@ -12,10 +12,10 @@ import trio
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.runner import LocalRunner, TaskServices
-from coterie.actions.sandbox.isolation.job_processes import Grace
-from coterie.actions.source.tree import pack_source
 from coterie.node.peer.artifact_store import BlobArtifactStore
 from coterie.node.store.blobs import FileBlobs
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.source.tree import pack_source
 from coterie_protocols.clock.ops import Placement, RunId, Status
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid

@@ -11,7 +11,6 @@ from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.output.logs import FileLogs
 from coterie.actions.runner.runner import LocalRunner
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
 from coterie.cluster.runs.splitter import Splitter
@@ -21,6 +20,7 @@ from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import RunView
 from coterie.node.store.blobs import BlobStore
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION

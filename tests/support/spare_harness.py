@@ -6,8 +6,8 @@ from pathlib import Path
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.spare_preparer import SparePreparer
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
-from coterie.actions.sandbox.isolation.strict import StrictSettings
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.sandbox.isolation.strict import StrictSettings
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.scheduling.tasks.step_records import decode_steps_untrusted

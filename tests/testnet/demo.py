@@ -24,8 +24,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.client.calls.client import Client, Document
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie_protocols.errors import UserError
 
 MACHINES = 3

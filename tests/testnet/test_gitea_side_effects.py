@@ -5,11 +5,11 @@ import json
 import pytest
 import trio
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import record_job_edit, record_job_push
 from coterie.cluster.workflow_modes import write_modes
 from coterie.forge.events import job_pushes
 from coterie.forge.repositories import forge_queries
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.dialects import Gitea
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import until

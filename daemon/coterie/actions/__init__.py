@@ -1,1 +1,1 @@
-"""Executes GitHub Actions jobs: the runner, its sandbox, and the source trees that jobs check out."""
+"""Executes GitHub Actions jobs."""

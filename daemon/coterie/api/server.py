@@ -13,7 +13,6 @@ from starlette.background import BackgroundTask
 from starlette.requests import Request
 from starlette.responses import Response
 
-from coterie.actions.sandbox.processes.tracking import find_process_origin
 from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, ConnectionPool, HttpConnection, HttpServer
 from coterie.api.guard import Application, RequestGuard
 from coterie.api.peer_credentials import PEER_PID, PEER_UID
@@ -26,6 +25,7 @@ from coterie.api.tunnels import is_tunnel_request, serve_tunnel
 from coterie.api.uploads import Uploads
 from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie.cluster.interface import Daemon
+from coterie.sandbox.processes.tracking import find_process_origin
 from coterie_protocols.errors import NotAllowed, UserError
 
 REJECTED_MAX: Final = 16

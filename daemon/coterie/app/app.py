@@ -18,7 +18,6 @@ from coterie.actions.runner.containers.engine import Engine, NoEngine, SlowEngin
 from coterie.actions.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.sandboxes import can_add_firewall
-from coterie.actions.sandbox.isolation.strict import StrictUnavailable
 from coterie.api.server import serve as serve_control
 from coterie.api.socket_file import ControlSocket
 from coterie.app.components import DaemonComponents, build_components
@@ -45,6 +44,7 @@ from coterie.node.store.blobs.blob_store import BlobStore
 from coterie.node.store.blobs.block_files import BlockFiles, BlockIndex
 from coterie.node.store.sqlite import SqliteStore
 from coterie.node.transfer.fetch_server import create_fetch_handler, create_log_finder
+from coterie.sandbox.isolation.strict import StrictUnavailable
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.system.disk import record_version

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.sandbox.processes.process_calls import open_pidfd
+from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie.system.disk import DISK_FULL_HINT, DiskFailed, is_disk_full, translate_disk_errors
 from coterie_protocols.errors import TryLater, UserError
 

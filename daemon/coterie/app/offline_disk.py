@@ -21,9 +21,6 @@ from coterie.actions.runner.home_caches import HOME_CACHES_DIR, HomeCaches
 from coterie.actions.runner.images.image_space import ImageSpace
 from coterie.actions.runner.job_images.store import JOB_IMAGES_DIR, JobImageStore
 from coterie.actions.runner.output.logs import FileLogs
-from coterie.actions.sandbox.processes.limits import measure_tree
-from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
-from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.app.data_directory import (
     IDENTITY_FILE,
     QUOTAS_FILE,
@@ -46,6 +43,9 @@ from coterie.node.store.blobs.blob_store import BlobStore
 from coterie.node.store.blobs.reserve_file import release_reserve
 from coterie.node.store.sqlite import SqliteStore
 from coterie.node.transfer.disk_quotas import DiskQuotas
+from coterie.sandbox.processes.limits import measure_tree
+from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.settings.settings import Settings
 from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import DISK_FULL_HINT, format_no_space_hint, is_disk_full, translate_disk_errors

@@ -8,9 +8,6 @@ import structlog
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.jobs.volumes import check_volumes
-from coterie.actions.sandbox.isolation.isolation import Isolation
-from coterie.actions.sandbox.isolation.strict import StrictUnavailable
-from coterie.actions.sandbox.processes.client import STEP_NICENESS
 from coterie.app.init_and_join import MembershipRecord
 from coterie.app.machine_monitor import measure_machine
 from coterie.app.runner_settings import build_runner_settings, build_strict_settings, list_volumes
@@ -23,6 +20,9 @@ from coterie.node.network.addresses import parse_listen_addresses, require_free
 from coterie.node.network.http_proxy import HttpProxy, read_proxy
 from coterie.node.network.settings import NetworkSettings
 from coterie.node.store.sqlite import SqliteStore
+from coterie.sandbox.isolation.isolation import Isolation
+from coterie.sandbox.isolation.strict import StrictUnavailable
+from coterie.sandbox.processes.client import STEP_NICENESS
 from coterie.settings.declarations import IPFS_NODES, SLOTS_MAX
 from coterie.settings.settings import Settings
 from coterie.settings.settings_file import read_network_key

@@ -16,18 +16,18 @@ from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.jobs.tool_cache import list_tool_caches
 from coterie.actions.runner.jobs.volumes import Volume, check_volumes
-from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
-from coterie.actions.sandbox.isolation.job_processes import Grace
-from coterie.actions.sandbox.isolation.probe import find_isolation
-from coterie.actions.sandbox.isolation.strict import (
+from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.sandbox.isolation.probe import find_isolation
+from coterie.sandbox.isolation.strict import (
     UNTRUSTED_DECLINED,
     StrictSettings,
     StrictUnavailable,
     find_strict_isolation,
 )
-from coterie.actions.sandbox.isolation.supervisors import Supervisors
-from coterie.actions.sandbox.isolation.toolchains import find_toolchains
-from coterie.actions.sandbox.processes.tracking import make_tracking_prefix
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.isolation.toolchains import find_toolchains
+from coterie.sandbox.processes.tracking import make_tracking_prefix
 from coterie.system.locations import get_home_dir, get_user_homes
 from coterie_protocols.errors import UserError
 

@@ -10,17 +10,6 @@ from typing import Final
 
 import trio
 
-from coterie.actions.source.manifest import (
-    DELETED,
-    MANIFEST_BYTES_MAX,
-    Manifest,
-    build_manifest,
-    compare_manifests,
-    decode_manifest_untrusted,
-    encode_manifest,
-)
-from coterie.actions.source.tree import pack_files
-from coterie.actions.source.value_files import DEFAULT_VALUE_FILES, find_value_files
 from coterie.formats.debug_protocol import (
     DATA_BYTES_MAX,
     Data,
@@ -37,6 +26,17 @@ from coterie.formats.debug_protocol import (
     build_unexpected_error,
     unwrap_errors,
 )
+from coterie.source.manifest import (
+    DELETED,
+    MANIFEST_BYTES_MAX,
+    Manifest,
+    build_manifest,
+    compare_manifests,
+    decode_manifest_untrusted,
+    encode_manifest,
+)
+from coterie.source.tree import pack_files
+from coterie.source.value_files import DEFAULT_VALUE_FILES, find_value_files
 from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 

@@ -85,8 +85,8 @@ def prepare(workflow: object, root: Path | None = None, sender: "Sender | None" 
 
 def prepare_file(path: Path, root: Path | None = None) -> PreparedWorkflow:
     """Prepare a `coterie: 1` file. Raise InvalidWorkflow with the file, line and column of every error."""
-    from coterie.actions.source.git.git_command import find_source_root
     from coterie.engine.files.reader import read_workflow_file
+    from coterie.source.git.git_command import find_source_root
     from coterie.system.input_files import is_engine_file
 
     root_dir = root or find_source_root(path)
@@ -118,8 +118,8 @@ def _uses_source(step: "Mapping[str, Json]") -> bool:
 def _prepare_spec(
     spec: "WorkflowSpec", functions: Functions, root: Path | None, sender: "Sender | None"
 ) -> PreparedWorkflow:
-    from coterie.actions.source.home_directories import contains_home
     from coterie.engine.functions.location import get_import_path, is_interactive, unwrap_task
+    from coterie.source.home_directories import contains_home
 
     root_dir = root or find_import_root([unwrap_task(function) for function in functions.values()])
     names: dict[str, str] = {}
@@ -192,8 +192,8 @@ def find_import_root(functions: Collection[Callable[..., Any]]) -> Path:
     This is the Git working tree if their modules are in its root or its src/ directory, and otherwise the directory
     that Python imports them from. Without functions, it is the tree that contains the script or the working directory.
     """
-    from coterie.actions.source.git.git_command import find_source_root
     from coterie.engine.functions.location import is_interactive
+    from coterie.source.git.git_command import find_source_root
 
     directories = {directory for function in functions if (directory := _find_import_dir(function)) is not None}
     if len(directories) > 1:
@@ -257,9 +257,9 @@ def upload_tree(
     `is_long_lived` must be readable by any member that may join later. Raise UserError if the tree is too large or
     contains the home directory.
     """
-    from coterie.actions.source.home_directories import contains_home
-    from coterie.actions.source.requirements import find_requirements
-    from coterie.actions.source.tree import pack_for_run, pack_source
+    from coterie.source.home_directories import contains_home
+    from coterie.source.requirements import find_requirements
+    from coterie.source.tree import pack_for_run, pack_source
 
     if contains_home(root):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")

@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from statistics import median_high, median_low
 from typing import Final, Literal
 
-from coterie.actions.sandbox.isolation.strict import UNTRUSTED_DECLINED
 from coterie.cluster.diagnosis.approvers import (
     NEW_APPROVERS_HINT,
     format_lost_approvers,
@@ -30,6 +29,7 @@ from coterie.node.network.path_advice import RELAY_HINT, Member
 from coterie.node.network.report import NetworkReport
 from coterie.node.network.verdict import Verdict, build_verdict, find_limited_relays
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT
+from coterie.sandbox.isolation.strict import UNTRUSTED_DECLINED
 from coterie.system.locations import TESTNET_NAME
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE

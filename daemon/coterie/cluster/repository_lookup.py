@@ -1,6 +1,6 @@
 """Finds the recorded repository that a source tree belongs to."""
 
-from coterie.actions.source.git.repository_names import build_repository_facts
+from coterie.source.git.repository_names import build_repository_facts
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.replica.queries.repositories import RepositoryQueries

@@ -10,7 +10,6 @@ from typing import Final, Literal
 
 import trio
 
-from coterie.actions.source.git.git_command import GitFailed, git
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.cli.workflow.submission import build_submission
 from coterie.client.calls.client import Client, DaemonNotRunning
@@ -18,6 +17,7 @@ from coterie.client.calls.connection import RequestRejected
 from coterie.forge.credentials.tokens import find_token
 from coterie.forge.hosts import Host
 from coterie.forge.sync.mirrors import FETCH_S_MAX, Mirrors, RemoteRepository
+from coterie.source.git.git_command import GitFailed, git
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 

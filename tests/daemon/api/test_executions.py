@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from coterie.actions.source.tree import pack_source
 from coterie.api import connections, server
 from coterie.api.routes.executions import build_run_plan
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.engine.service import views
+from coterie.source.tree import pack_source
 from support.executions_harness import make_shell_step, make_step, make_workflow_document, serve_executions
 from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view
 

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.sandbox.isolation.remedies import format_slirp_hint
 from coterie.app.install import apparmor_profile, install
 from coterie.app.install.apparmor_profile import allow_sandbox, deny_sandbox
 from coterie.app.install.unit_files import find_units_dir
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation.remedies import format_slirp_hint
 from coterie.system import apparmor
 from coterie.system.apparmor import add_launcher, get_launcher
 from coterie_protocols.errors import NotFound

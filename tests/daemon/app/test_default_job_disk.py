@@ -8,9 +8,9 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.app.machine_monitor import MachineMonitor
 from coterie.app.runner_settings import build_runner_settings
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.settings.settings import Settings
 from coterie_protocols.stimuli import MachineMeasured
 from simulation.memory_store import MemoryStore

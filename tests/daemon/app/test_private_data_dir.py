@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.sandbox.isolation import rootless_overlay
 from coterie.app.init_and_join import init_coterie
 from coterie.app.local.execute import lock_work_dir
+from coterie.sandbox.isolation import rootless_overlay
 from coterie.system.disk import make_private_dir
 
 

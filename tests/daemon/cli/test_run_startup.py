@@ -24,7 +24,7 @@ UNNEEDED_MODULES = (
     "coterie.actions.runner.reports.junit",
     "coterie.actions.runner.service",
     "coterie.settings.settings",
-    "coterie.actions.source.tree",
+    "coterie.source.tree",
     "coterie_protocols.clock.ops",
     "coterie_protocols.clock.submission",
     "coterie_protocols.effects",

@@ -7,10 +7,10 @@ import pytest
 
 from coterie.actions.runner.jobs.contexts import JobAttempt, JobConfig
 from coterie.actions.runner.jobs.job_request import JobRequest
-from coterie.actions.sandbox.workspace import Workspace
 from coterie.cluster import audit_log
 from coterie.cluster.audit_log import JobAuditLog, ServedJob
 from coterie.node.peer.artifact_store import BlobArtifactStore
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from coterie.actions.source.git.repository_names import build_repository_facts
 from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.repository_records import delete_repository, save_repository
 from coterie.cluster.secrets.views import EnvironmentView
+from coterie.source.git.repository_names import build_repository_facts
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, Member, Team

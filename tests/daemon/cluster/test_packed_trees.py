@@ -7,8 +7,8 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.actions.runner.job_helpers.git import checkout
-from coterie.actions.source.tree import pack_for_run
 from coterie.cluster.secrets.views import EnvironmentView
+from coterie.source.tree import pack_for_run
 from coterie_protocols.clock.ops import RULES_V2, TaskSpec
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import COMMAND_LABEL, RELEASE_LABEL, STATE_LABEL

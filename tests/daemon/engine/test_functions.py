@@ -18,7 +18,6 @@ import anyio.to_thread
 import psutil
 import pytest
 
-from coterie.actions.sandbox.spawner import Spawner
 from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import Classifier, ConfigurationFailure, StepFailed, TemporaryFailure
 from coterie.engine.functions.binding import (
@@ -33,6 +32,7 @@ from coterie.engine.functions.location import fingerprint_function, get_import_p
 from coterie.engine.functions.worker_pool import FunctionWorkerPool, WorkerCall
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Resources
+from coterie.sandbox.spawner import Spawner
 from coterie_protocols.errors import UserError
 from support.engine_processes import (
     PATH,
@@ -649,7 +649,7 @@ ENGINE = textwrap.dedent(
     from support.engine_processes import make_execution_context
     from coterie.engine.functions.worker_pool import WorkerCall, FunctionWorkerPool
     from coterie.engine.settings import EngineSettings
-    from coterie.actions.sandbox.spawner import Spawner
+    from coterie.sandbox.spawner import Spawner
     from coterie.engine.steps.executor import Resources
 
     async def main():

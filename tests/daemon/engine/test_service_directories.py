@@ -9,7 +9,6 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from coterie.actions.source.tree import pack_source
 from coterie.engine.journal.port import ExecutionRecord
 from coterie.engine.service import cleanup
 from coterie.engine.service.cleanup import ExecutionCleanup, RetentionLimits
@@ -23,6 +22,7 @@ from coterie.engine.service.directories import (
 )
 from coterie.engine.service.service import ExecutionService, ExecutionSubmission
 from coterie.node.store.blobs.file_blobs import FileBlobs
+from coterie.source.tree import pack_source
 from coterie.system.disk import DiskFailed
 from coterie_protocols.errors import NotFound
 from support.executions_harness import (

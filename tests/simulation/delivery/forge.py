@@ -13,7 +13,7 @@ from typing import Any, Final, Literal
 import httpx
 import trio
 
-from coterie.actions.source.git.changes import NULL_SHA
+from coterie.source.git.changes import NULL_SHA
 from coterie.system.wall_clock import format_rfc3339
 
 URL: Final = "https://forge.test/acme/app"

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 import trio
 
 from coterie.actions.runner.jobs.job_request import JobRequest
-from coterie.actions.sandbox.processes.limits import measure_tree
-from coterie.actions.sandbox.workspace import remove_or_warn
 from coterie.formats.generated_steps import PROJECT_VARIABLE
+from coterie.sandbox.processes.limits import measure_tree
+from coterie.sandbox.workspace import remove_or_warn
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import INTERNET_ONLY_LABEL
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority

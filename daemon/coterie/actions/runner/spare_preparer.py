@@ -14,10 +14,10 @@ from coterie.actions.runner.files.exchange import ExchangeDirectory
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
 from coterie.actions.runner.spares import Spare, SpareKey
-from coterie.actions.sandbox.isolation.job_processes import Grace, LimitExceeded, job_processes
-from coterie.actions.sandbox.output_reader import OutputListener
-from coterie.actions.sandbox.workspace import Workspace, make_workspace
 from coterie.node.ports.blobs import Blobs
+from coterie.sandbox.isolation.job_processes import Grace, LimitExceeded, job_processes
+from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.workspace import Workspace, make_workspace
 from coterie.system.exception_groups import unwrap_single
 from coterie_protocols.errors import UserError
 

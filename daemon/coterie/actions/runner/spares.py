@@ -14,8 +14,8 @@ from typing import Final, NamedTuple
 import trio
 
 from coterie.actions.runner.jobs.contexts import JobConfig
-from coterie.actions.sandbox.isolation.isolation import Isolation
-from coterie.actions.sandbox.workspace import remove_or_warn
+from coterie.sandbox.isolation.isolation import Isolation
+from coterie.sandbox.workspace import remove_or_warn
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.authority.job_access import CacheAccess
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority

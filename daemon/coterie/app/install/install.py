@@ -13,7 +13,6 @@ from typing import Final
 import psutil
 
 import coterie
-from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.app.data_directory import instance_lock
 from coterie.app.init_and_join import MembershipRecord, read_token
 from coterie.app.install import program
@@ -34,6 +33,7 @@ from coterie.app.install.paths import (
 )
 from coterie.app.install.systemd import Systemd
 from coterie.app.install.unit_files import find_units_dir
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.settings.settings_file import read_settings_file
 from coterie.system.apparmor import LAUNCHER_DIR, restricts_namespaces
 from coterie.system.disk import translate_disk_errors

@@ -24,13 +24,6 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.actions.runner.runs.run_machine import RunMachine
 from coterie.actions.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie.actions.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
-from coterie.actions.sandbox.isolation.isolation import RESTART_ADVICE
-from coterie.actions.sandbox.isolation.job_processes import Grace
-from coterie.actions.sandbox.isolation.probe_cache import ProbeCache
-from coterie.actions.sandbox.processes.process_calls import spawn_session
-from coterie.actions.sandbox.untrusted_files import remove_tree
-from coterie.actions.sandbox.workspace import TRASH_DIR
-from coterie.actions.source.git.origin_paths import list_origin_paths, may_have_local_origin
 from coterie.app.local.label_images import use_label_images
 from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie.app.local.preparation import PreparedRun
@@ -39,6 +32,13 @@ from coterie.app.local.resume import ReusableOutcomes
 from coterie.app.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.app.local.store.run_file import SavedRun
 from coterie.features import load_entries
+from coterie.sandbox.isolation.isolation import RESTART_ADVICE
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.sandbox.isolation.probe_cache import ProbeCache
+from coterie.sandbox.processes.process_calls import spawn_session
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.workspace import TRASH_DIR
+from coterie.source.git.origin_paths import list_origin_paths, may_have_local_origin
 from coterie.system.disk import make_private_dir, translate_disk_errors
 from coterie.system.machine import count_cpus
 from coterie.system.wall_clock import unix_ms
@@ -54,7 +54,7 @@ GRACE: Final = Grace(interrupt_s=7.5, terminate_s=2.5)
 _CLEANUP_SCRIPT: Final = """
 import sys
 from pathlib import Path
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 for directory in sys.argv[1:]:
     remove_tree(Path(directory))
 """
@@ -203,8 +203,8 @@ def _pack_source(prepared: PreparedRun, run: SavedRun, on_warning: Callable[[str
     uses_actions = any(job.call or any(step.uses for step in job.steps) for job in submission.plan.jobs)
     if not run.request.checked_out and not uses_actions:
         return None
-    from coterie.actions.source.home_directories import contains_home
-    from coterie.actions.source.tree import pack_for_run
+    from coterie.source.home_directories import contains_home
+    from coterie.source.tree import pack_for_run
 
     tar, tree = run.directory / "source.tar", Path(run.request.tree)
     if contains_home(tree):  # not refused, because the tree stays on this machine

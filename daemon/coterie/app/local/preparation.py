@@ -13,14 +13,14 @@ import trio
 from coterie.actions.runner.actions.action_finder import load_called_workflows
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.runs.workflow_instance import RunValues, WorkflowInstance
-from coterie.actions.source.git.changes import (
+from coterie.app.local.request import RunRequest
+from coterie.app.local.standalone_settings import load_standalone_settings
+from coterie.source.git.changes import (
     build_push_payload,
     find_changed_paths,
     find_uncommitted_paths,
     simulate_ref_event,
 )
-from coterie.app.local.request import RunRequest
-from coterie.app.local.standalone_settings import load_standalone_settings
 from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload

@@ -15,7 +15,7 @@ from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.jobs.tool_cache import list_tool_caches
 from coterie.actions.runner.jobs.volumes import Volume
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from coterie.settings.job_defaults import (
     ACTION_URL,
     JOB_FILES,

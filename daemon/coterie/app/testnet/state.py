@@ -7,7 +7,7 @@ import tempfile
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.disk import translate_disk_errors
 from coterie.system.locations import SOCKET_NAME, SOCKET_PATH_BYTES_MAX, get_user_data_dir
 from coterie_protocols.errors import NotFound, UserError

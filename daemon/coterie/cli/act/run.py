@@ -10,7 +10,6 @@ from typing import Any, Final
 import click
 from click.core import ParameterSource
 
-from coterie.actions.source.tree import list_source_files
 from coterie.app.local.request import RunRequest
 from coterie.cli.act.options import FLAGS
 from coterie.cli.act.workflows import (
@@ -29,6 +28,7 @@ from coterie.cli.render.output import colorize, print_error, print_message
 from coterie.cli.render.run_reporter import ActJsonReporter
 from coterie.cli.workflow.job_options import parse_matrix_values
 from coterie.cli.workflow.secret_options import SecretsAndVariables
+from coterie.source.tree import list_source_files
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.planning.inputs import DISPATCH
 

@@ -203,8 +203,8 @@ def read_git_overrides(options: Mapping[str, Any], directory: Path, env: Mapping
     if options["defaultbranch"]:
         overrides |= RunMetadata(default_branch=options["defaultbranch"])
     if options["remote_name"] != DEFAULT_REMOTE and not overrides.repository:
-        from coterie.actions.source.git.git_command import query_git
-        from coterie.actions.source.git.repository_names import derive_full_name
+        from coterie.source.git.git_command import query_git
+        from coterie.source.git.repository_names import derive_full_name
 
         url = query_git(directory, "remote", "get-url", options["remote_name"])
         overrides |= RunMetadata(repository=derive_full_name(str(directory), url))

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.sandbox.processes.process_calls import open_pidfd
 from coterie.app.detached_daemon import LOG_FILE, START_TIMEOUT_S, read_start_failure, start_detached
 from coterie.cli.options import get_client
 from coterie.cli.render.output import print_message, print_success
 from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import StatusDocument, StoppingDocument
+from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie.system.stop_times import DAEMON_STOP_S_MAX
 from coterie_protocols.errors import TryLater, UserError
 

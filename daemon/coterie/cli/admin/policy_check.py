@@ -4,13 +4,13 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from coterie.actions.source.git.git_command import find_source_root
-from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cli.options import get_client, is_engine_workflow
 from coterie.cli.runs.recorded_names import load_recorded_names
 from coterie.cli.workflow.file import read_called_workflows, read_workflow
 from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.settings.settings import Settings
+from coterie.source.git.git_command import find_source_root
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts, allows_discovered_workflows, find_policy_violation

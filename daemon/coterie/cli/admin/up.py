@@ -8,10 +8,10 @@ from pathlib import Path
 
 import click
 
-from coterie.actions.sandbox.processes.process_calls import open_pidfd
 from coterie.cli.options import config_option, daemon_options, data_dir_option, format_location_options, get_client
 from coterie.cli.render.output import print_json, print_message, print_success
 from coterie.formats.documents import StoppingDocument
+from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie.system.disk import DISK_FULL_HINT
 from coterie.system.exception_groups import find_reportable_error
 from coterie.system.stop_times import DAEMON_STOP_S_MAX

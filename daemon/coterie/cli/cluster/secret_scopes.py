@@ -55,7 +55,7 @@ def find_added_origin(client: Client, repository: str) -> str:
     """Return the added repository of which the directory `repository` is a clone, or ""."""
     if not repository.startswith("/") or not os.path.isdir(repository) or is_added(client, repository):
         return ""
-    from coterie.actions.source.git.repository_names import find_repository_names
+    from coterie.source.git.repository_names import find_repository_names
 
     return find_added_name(client, find_repository_names(Path(repository)))
 
@@ -110,7 +110,7 @@ def resolve_repository_name(client: Client, repository: str) -> str:
 
     A short name, such as `shop`, is valid only if the repository is recorded under it.
     """
-    from coterie.actions.source.git.repository_names import normalize_repository_name
+    from coterie.source.git.repository_names import normalize_repository_name
 
     try:
         return normalize_repository_name(repository)

@@ -376,7 +376,7 @@ def load_workflow_variables(
     The names are empty unless a secret, variable or environment is bound to a repository. Also warn about secrets that
     the workflow reads but that are not set.
     """
-    from coterie.actions.source.git.repository_names import (
+    from coterie.source.git.repository_names import (
         find_repository_names,  # Not needed by the commands in this module.
     )
     from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage, list_unset_secrets
@@ -399,7 +399,7 @@ def load_workflow_variables(
 
 def find_host_type(client: Client, directory: Path) -> str:
     """Return the kind of server that hosts the recorded repository of `directory`, or "" if it has none."""
-    from coterie.actions.source.git.repository_names import find_repository_names
+    from coterie.source.git.repository_names import find_repository_names
 
     names, recorded = set(find_repository_names(directory)), client.repositories()["repositories"]
     hosted = (entry for entry in recorded if entry.get("host_type") != "directory")

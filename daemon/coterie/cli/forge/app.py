@@ -104,7 +104,7 @@ def set_up_app(location: str, socket: Path | None, config: Path | None) -> None:
 
 def _split_location(location: str) -> tuple[str, str]:
     """Return the server of a repository, which is empty for the default one, and its full name."""
-    from coterie.actions.source.git.repository_names import build_host_facts, derive_full_name
+    from coterie.source.git.repository_names import build_host_facts, derive_full_name
 
     if re.fullmatch(r"[\w-]+/[\w.-]+", location):
         return "", location

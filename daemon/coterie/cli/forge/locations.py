@@ -15,7 +15,7 @@ TOKEN_CHARS_MAX: Final = 4096
 
 def resolve_location(location: str | None) -> str:
     """Return a URL, or an absolute path, which the daemon needs because it has another working directory."""
-    from coterie.actions.source.git.git_command import query_git
+    from coterie.source.git.git_command import query_git
 
     directory = Path.cwd()
     if location is None:

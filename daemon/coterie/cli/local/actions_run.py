@@ -7,7 +7,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.actions.source.git.git_command import find_source_root
 from coterie.app.local.execute import execute_local_run
 from coterie.app.local.preparation import PreparedRun, prepare_local_run
 from coterie.app.local.recorder import RunReporter
@@ -40,6 +39,7 @@ from coterie.cli.workflow.secret_options import (
 )
 from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
 from coterie.cli.workflow.typed_values import parse_pairs
+from coterie.source.git.git_command import find_source_root
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.diagnostics import format_problem

@@ -11,7 +11,6 @@ from typing import Any, cast
 import anyio
 import trio
 
-from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.app.local.store.directories import JOURNAL_FILE, LOGS, WORK, write_run_metadata
 from coterie.cli.runs.follow import INITIAL_STEPS_MAX
 from coterie.client.calls.client import Document
@@ -26,6 +25,7 @@ from coterie.engine.service.views import ExecutionView
 from coterie.engine.settings import EngineSettings
 from coterie.formats.documents import ExecutionStepDocument, ExplainedStepDocument, ExplanationDocument
 from coterie.formats.log_file import LOCAL_LOG_BYTES_MAX, LogFile, open_log
+from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.system.disk import translate_disk_errors
 from coterie.system.exception_groups import unwrap_single
 from coterie.system.machine import get_machine_resources

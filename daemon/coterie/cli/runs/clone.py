@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.source.git.git_command import QUERY_S_MAX, GitFailed, query_git, run_git
-from coterie.actions.source.git.repository_names import find_repository_names, list_remote_names
 from coterie.formats.documents import RepositoryDocument, RunRowDocument
+from coterie.source.git.git_command import QUERY_S_MAX, GitFailed, query_git, run_git
+from coterie.source.git.repository_names import find_repository_names, list_remote_names
 
 _PUSH_EVENTS: Final = frozenset({"push", "create", "pull_request", "merge_group"})
 _BRANCH: Final = "refs/heads/"

@@ -4,13 +4,13 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from time import monotonic, sleep
 from typing import Final
 
-from coterie.actions.source.git.repository_names import find_hosted_name, find_repository_names
 from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.output import print_message
 from coterie.cli.runs.clone import Clone, select_pushed_runs
 from coterie.cli.runs.reasons import ROWS_MAX, fetch_reasons, format_reasons
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument, RepositoryReasonsDocument, RunRowDocument
+from coterie.source.git.repository_names import find_hosted_name, find_repository_names
 from coterie_protocols.errors import NotFound
 from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
 

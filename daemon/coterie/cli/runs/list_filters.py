@@ -75,7 +75,7 @@ def _parse_status(text: str) -> str:
 
 
 def resolve_commit(text: str) -> str:
-    from coterie.actions.source.git.git_command import query_git
+    from coterie.source.git.git_command import query_git
 
     if re.fullmatch("[0-9a-f]{4,64}", text.lower()):
         return text.lower()

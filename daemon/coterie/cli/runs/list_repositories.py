@@ -6,16 +6,16 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from coterie.actions.source.git.repository_names import (
+from coterie.cli.render.run_list import get_local_source
+from coterie.cli.runs.recorded_names import RecordedNames
+from coterie.client.calls.client import Client, DaemonNotRunning
+from coterie.formats.documents import RunOrExecutionDocument
+from coterie.source.git.repository_names import (
     choose_recorded_name,
     find_hosted_name,
     find_repository_names,
     normalize_repository_name,
 )
-from coterie.cli.render.run_list import get_local_source
-from coterie.cli.runs.recorded_names import RecordedNames
-from coterie.client.calls.client import Client, DaemonNotRunning
-from coterie.formats.documents import RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 
 

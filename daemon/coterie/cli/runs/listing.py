@@ -166,8 +166,8 @@ def _describe_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> tu
 def _fetch_own_rows(
     client: Client, rows: Sequence[RunRowDocument], limit: int, filters: Mapping[str, Any]
 ) -> list[RunRowDocument]:
-    from coterie.actions.source.git.repository_names import find_hosted_name, find_repository_names
     from coterie.cli.runs.clone import find_clone
+    from coterie.source.git.repository_names import find_hosted_name, find_repository_names
 
     if not rows or "head" not in rows[0] or "repository" in filters or (clone := find_clone()) is None:
         return []

@@ -7,7 +7,6 @@ from typing import Final
 
 import trio
 
-from coterie.actions.source.git.git_command import query_git
 from coterie.cli.render.formatting import map_job_names, shorten_run_id
 from coterie.cli.runs.clone import Clone
 from coterie.cli.runs.targets import find_target, is_execution
@@ -18,6 +17,7 @@ from coterie.formats.debug_protocol import unwrap_errors
 from coterie.formats.documents import PauseDocument, RunDocument
 from coterie.formats.humanize import format_names
 from coterie.formats.short_names import match_named_jobs
+from coterie.source.git.git_command import query_git
 from coterie_protocols.errors import NotFound, TryLater, UserError
 
 RESUME_WAIT_S_MAX: Final = 10.0

@@ -4,8 +4,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from coterie.actions.source.requirements import uses_actions
 from coterie.cli.render.output import colorize, print_message
+from coterie.source.requirements import uses_actions
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload

@@ -8,8 +8,8 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.source.git.git_command import query_git
-from coterie.actions.source.git.repository_names import (
+from coterie.source.git.git_command import query_git
+from coterie.source.git.repository_names import (
     EXPLICIT_BARE_ONLY,
     build_host_facts,
     build_repository_facts,

@@ -34,9 +34,9 @@ def require_ignored_value_files(directory: Path, value_files: Collection[Path]) 
     """Raise UserError if a retry would copy a file of secrets or variables, which `coterie shell` cannot recognize."""
     if not value_files:
         return
-    from coterie.actions.source.git.changes import find_uncommitted_paths
-    from coterie.actions.source.git.git_command import query_git
-    from coterie.actions.source.value_files import find_value_files
+    from coterie.source.git.changes import find_uncommitted_paths
+    from coterie.source.git.git_command import query_git
+    from coterie.source.value_files import find_value_files
 
     top = query_git(directory, "rev-parse", "--show-toplevel")
     root = Path(top) if top else directory

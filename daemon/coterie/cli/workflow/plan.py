@@ -112,8 +112,8 @@ def _show_actions_plan(
 
 
 def _warn_about_scripts(workflow: "LocalWorkflow") -> None:
-    from coterie.actions.source.git.git_command import find_source_root
     from coterie.cli.workflow.file import print_warnings, read_called_workflows
+    from coterie.source.git.git_command import find_source_root
     from coterie_protocols.workflow.syntax.parser import parse_workflow_untrusted
     from coterie_protocols.workflow.syntax.script_injection import find_script_injections
 

@@ -57,15 +57,15 @@ def build_submission(
     Unless it is built `for_registration`, the request must have all required inputs, and is marked as a trial run if
     the work tree has uncommitted changes. Raise UserError if the workflow or an option is invalid.
     """
-    from coterie.actions.source.git.changes import simulate_ref_event
-    from coterie.actions.source.git.git_command import find_source_root, query_git
-    from coterie.actions.source.requirements import has_action_lock, uses_actions
     from coterie.cli.cluster.secrets import load_workflow_variables
     from coterie.cli.runs.recorded_names import fetch_recorded_names
     from coterie.cli.workflow.file import needs_source, read_called_workflows, read_workflow
     from coterie.cli.workflow.git_facts import read_git_facts
     from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
+    from coterie.source.git.changes import simulate_ref_event
+    from coterie.source.git.git_command import find_source_root, query_git
+    from coterie.source.requirements import has_action_lock, uses_actions
     from coterie.system.input_files import read_workflow_text
     from coterie_protocols.workflow.planning.run_options import check_matrix
     from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
@@ -138,7 +138,7 @@ def _build_payload(
     supplied: Mapping[str, object],
 ) -> dict[str, "Json"]:
     """Return the event payload: the supplied one, or else one derived from git."""
-    from coterie.actions.source.git.changes import build_push_payload
+    from coterie.source.git.changes import build_push_payload
     from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
 
     payload = cast("dict[str, Json]", dict(supplied))

@@ -6,9 +6,9 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.source.git.changes import find_uncommitted_paths
-from coterie.actions.source.value_files import find_value_files
 from coterie.cli.render.output import colorize, print_message
+from coterie.source.git.changes import find_uncommitted_paths
+from coterie.source.value_files import find_value_files
 
 PATHS_SHOWN_MAX: Final = 5
 _PUSH: Final = re.compile(

@@ -104,8 +104,8 @@ def _trigger_directory(
     client: Client, directory: Path, event: str, payload: Mapping[str, object], inputs: Sequence[str]
 ) -> list[OutcomeDocument]:
     """Start the workflows of a directory for an event, and return their outcomes as in coterie.trigger/1."""
-    from coterie.actions.source.git.changes import find_changed_paths
     from coterie.cli.workflow.git_facts import read_git_facts
+    from coterie.source.git.changes import find_changed_paths
     from coterie_protocols.workflow.events.pull_requests import build_pull_request_payload
 
     workflows_dir = directory / WORKFLOWS

@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import dropwhile, takewhile
 from typing import Final, NamedTuple
 
-from coterie.actions.source.git.changes import PAYLOAD_COMMITS_MAX
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import BreakageView, CommitView
+from coterie.source.git.changes import PAYLOAD_COMMITS_MAX
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.queries.runs import RunQueries
 

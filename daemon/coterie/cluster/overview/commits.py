@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import quote
 
-from coterie.actions.source.git.changes import PAYLOAD_COMMITS_MAX
 from coterie.cluster.overview.views import CommitView
 from coterie.formats.short_names import parse_run_number
 from coterie.node.ports.blobs import Blobs
+from coterie.source.git.changes import PAYLOAD_COMMITS_MAX
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage

@@ -12,7 +12,6 @@ import trio
 
 from coterie.actions.runner.home_caches import HOME_CACHES_DIR, HomeCache
 from coterie.actions.runner.spares import SPARES_DIR
-from coterie.actions.sandbox.processes.limits import measure_tree
 from coterie.cluster.repair.views import SingleCopiesView
 from coterie.cluster.retention.blob_references import BlobReference, find_blob_references, list_attached_references
 from coterie.cluster.retention.collector import BlobCollector
@@ -24,6 +23,7 @@ from coterie.cluster.retention.views import DiskView, FreedView, GoneView, PartV
 from coterie.formats.humanize import format_binary_size
 from coterie.node.peer.worker_tasks import SINGLETON_RUN_PREFIX
 from coterie.node.ports.blobs import StoredBlob
+from coterie.sandbox.processes.limits import measure_tree
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 

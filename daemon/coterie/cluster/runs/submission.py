@@ -11,8 +11,6 @@ import structlog
 from coterie.actions.runner.actions.action_finder import load_called_workflows
 from coterie.actions.runner.actions.action_git import LocalCommit
 from coterie.actions.runner.actions.action_sources import ActionSources, RemoteFinder
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
-from coterie.actions.source.extraction import is_pack_only
 from coterie.cluster.diagnosis.scheduling import format_limits
 from coterie.cluster.repository_lookup import find_repository, mark_dependabot_commit
 from coterie.cluster.requests import SubmitRequest
@@ -23,6 +21,8 @@ from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
 from coterie.node.ports.blobs import Blobs
+from coterie.sandbox.untrusted_files import create_temporary_tree
+from coterie.source.extraction import is_pack_only
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey

@@ -5,7 +5,7 @@ import shlex
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from coterie.actions.source.git.repository_names import find_repository_names, list_remote_names
+from coterie.source.git.repository_names import find_repository_names, list_remote_names
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, derive_watched_id
 

@@ -5,8 +5,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ENVIRONMENTS_MAX, REPOSITORIES_MAX
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.disk import require_known_format, translate_disk_errors, write_file_durably
 from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.fields import Fields

@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from coterie.actions.source.git.repository_names import build_repository_facts
+from coterie.source.git.repository_names import build_repository_facts
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.run_metadata import RunMetadata

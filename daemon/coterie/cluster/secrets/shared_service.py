@@ -9,7 +9,6 @@ from typing import Final, TypeVar
 
 import trio
 
-from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT, describe_ignored_patterns
 from coterie.cluster.runs.approvals import EnvironmentService, build_environment_view
 from coterie.cluster.secrets.clone_rules import build_clone_error, find_exposed_origin, is_known_as
@@ -27,6 +26,7 @@ from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ValueKind
 from coterie.cluster.secrets.value_store import ValueStore, ValueStores
 from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.node.interface import Node
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.repositories import Repository

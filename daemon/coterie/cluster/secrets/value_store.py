@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.value_file import (
     ALL_REPOSITORIES,
@@ -24,6 +23,7 @@ from coterie.cluster.secrets.value_file import (
     to_document,
 )
 from coterie.cluster.secrets.views import ValueView
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotFound, UserError

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Final
 
-from coterie.actions.sandbox.processes.worker_process import Lineage, list_ancestry
+from coterie.sandbox.processes.worker_process import Lineage, list_ancestry
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 

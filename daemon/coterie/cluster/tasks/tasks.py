@@ -9,7 +9,6 @@ from typing import Final
 import trio
 from pydantic import JsonValue
 
-from coterie.actions.sandbox.processes.worker_process import read_lineage, watch
 from coterie.cluster.diagnosis.scheduling import explain_queued
 from coterie.cluster.tasks.fencing import ANY_CALLER, Caller, WorkerFence
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskStatus, TaskView
@@ -17,6 +16,7 @@ from coterie.node.peer.peer import Peer
 from coterie.node.peer.worker_tasks import INPUT, NO_PLAN, AssignedTask
 from coterie.node.ports.blobs import Blobs
 from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.sandbox.processes.worker_process import read_lineage, watch
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, RunId, Submit, TriggerKey
 from coterie_protocols.errors import NotFound, UserError

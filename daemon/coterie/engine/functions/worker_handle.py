@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import anyio
 
-from coterie.actions.sandbox.spawner import Exit, LineSplitter, Process, SpawnedCommand, Spawner, Stream, SupervisorLost
 from coterie.engine.functions.messages import READ_BYTES, WorkerMessageReader, encode_body, encode_header
 from coterie.engine.text_cuts import CUTS
+from coterie.sandbox.spawner import Exit, LineSplitter, Process, SpawnedCommand, Spawner, Stream, SupervisorLost
 
 START_S_MAX: Final = 30.0
 LAST_LINES_MAX: Final = 50

@@ -15,13 +15,13 @@ from anyio.abc import TaskStatus
 
 import coterie
 import coterie_protocols
-from coterie.actions.sandbox.spawner import CannotStart, Exit, Spawner
 from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import ConfigurationFailure, ErrorClass, StepFailed, TemporaryFailure
 from coterie.engine.functions.messages import OVERHEAD_BYTES
 from coterie.engine.functions.worker_handle import START_S_MAX, WorkerDied, WorkerProcess
 from coterie.engine.model import Json
 from coterie.engine.settings import EngineSettings
+from coterie.sandbox.spawner import CannotStart, Exit, Spawner
 
 _CONTEXT_FIELDS: Final = tuple(
     entry.name for entry in fields(ExecutionContext) if entry.name not in ("run", "progress")

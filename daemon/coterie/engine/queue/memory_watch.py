@@ -6,8 +6,8 @@ import time
 from collections import defaultdict
 from typing import Final
 
-from coterie.actions.sandbox.processes.process_table import list_live_processes, measure_process_memory
 from coterie.formats.humanize import format_binary_size
+from coterie.sandbox.processes.process_table import list_live_processes, measure_process_memory
 
 POLL_INTERVAL_S: Final = 0.15
 

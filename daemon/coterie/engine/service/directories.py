@@ -15,9 +15,9 @@ from typing import Final, Protocol
 
 import trio
 
-from coterie.actions.sandbox.untrusted_files import remove_tree
-from coterie.actions.source.extraction import unpack_source
 from coterie.engine.journal.port import ExecutionRecord
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.source.extraction import unpack_source
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError

@@ -10,8 +10,6 @@ import structlog
 import trio
 from pydantic import ConfigDict, Field
 
-from coterie.actions.sandbox.processes.client import STEP_NICENESS
-from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.engine import commands
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.plan_cache import PlannedWorkflow
@@ -30,6 +28,8 @@ from coterie.engine.service.supervisor import ExecutionSupervisor, InitialComman
 from coterie.engine.service.views import ExecutionView
 from coterie.engine.settings import EngineSettings
 from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
+from coterie.sandbox.processes.client import STEP_NICENESS
+from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater

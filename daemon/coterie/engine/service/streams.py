@@ -12,7 +12,6 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.actions.sandbox.processes.limits import measure_tree
 from coterie.engine.executor.state import ExecutionState
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
 from coterie.engine.journal.sqlite_journal import SqliteJournal
@@ -21,6 +20,7 @@ from coterie.engine.service.directories import sweep
 from coterie.engine.service.queries import ExecutionQueries
 from coterie.engine.service.views import ExecutionView, StepView
 from coterie.formats.log_file import LogFile, open_log
+from coterie.sandbox.processes.limits import measure_tree
 from coterie.system.changes import ChangeNotifier, Watcher
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import NotFound

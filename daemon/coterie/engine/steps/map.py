@@ -73,8 +73,8 @@ class MapExecutor(StepExecutor[MapConfig]):
 
     async def _list_in_worker(self, document: Json, call: StepCall[MapConfig]) -> list[Json]:
         """Convert a value to a list in a worker process. Errors propagate, such as TypeError for a non-iterable."""
-        from coterie.actions.sandbox.spawner import Spawner
         from coterie.engine.functions.worker_pool import FunctionWorkerPool, WorkerCall
+        from coterie.sandbox.spawner import Spawner
 
         resources = self.services.resources
         spawner, workers = await resources.get(Spawner), await resources.get(FunctionWorkerPool)

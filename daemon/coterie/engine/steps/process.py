@@ -9,7 +9,6 @@ from typing import Any, ClassVar, Final
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 from pydantic.json_schema import SkipJsonSchema
 
-from coterie.actions.sandbox.spawner import Spawner
 from coterie.engine.context import ExecutionContext
 from coterie.engine.failures import ConfigurationFailure
 from coterie.engine.functions.binding import (
@@ -25,6 +24,7 @@ from coterie.engine.functions.worker_pool import FunctionWorkerPool, WorkerCall
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.executor import StepCall, StepExecutor
 from coterie.engine.templates import build_contexts, evaluate, find_template_problems
+from coterie.sandbox.spawner import Spawner
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 

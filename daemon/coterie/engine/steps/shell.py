@@ -15,7 +15,12 @@ import anyio.to_thread
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 from pydantic_core import PydanticSerializationError, from_json, to_json
 
-from coterie.actions.sandbox.spawner import (
+from coterie.engine.context import ExecutionContext
+from coterie.engine.failures import ConfigurationFailure, ExitFailed, TemporaryFailure, ValidationFailure
+from coterie.engine.model import Json
+from coterie.engine.steps.executor import StepCall, StepExecutor
+from coterie.engine.text_cuts import CUTS
+from coterie.sandbox.spawner import (
     CannotStart,
     Exit,
     HeadAndTail,
@@ -25,11 +30,6 @@ from coterie.actions.sandbox.spawner import (
     Stream,
     SupervisorLost,
 )
-from coterie.engine.context import ExecutionContext
-from coterie.engine.failures import ConfigurationFailure, ExitFailed, TemporaryFailure, ValidationFailure
-from coterie.engine.model import Json
-from coterie.engine.steps.executor import StepCall, StepExecutor
-from coterie.engine.text_cuts import CUTS
 
 RESULT_VARIABLE_BYTES_MAX: Final = 8 * 1024
 """Larger results are available only in the results file, because the kernel limits the size of the environment."""

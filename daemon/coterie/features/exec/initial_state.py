@@ -4,10 +4,10 @@ import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coterie.actions.source.value_files import DEFAULT_VALUE_FILES
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
 from coterie.features.exec.options import Options, is_within
+from coterie.source.value_files import DEFAULT_VALUE_FILES
 from coterie_protocols.errors import format_truncated_list
 
 if TYPE_CHECKING:

@@ -11,7 +11,6 @@ from pathlib import Path, PurePosixPath
 from typing import IO, Final
 from zipfile import ZipFile
 
-from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.features.exec.changes.received import ReceivedChanges
 from coterie.features.exec.delivery_log import Claim, Delivered, DeliveryLog, list_delivered
 from coterie.features.exec.invocation import CHANGE_FILE
@@ -19,6 +18,7 @@ from coterie.features.exec.options import is_in_git, is_within
 from coterie.features.exec.output_paths import name_output
 from coterie.features.exec.records import Destination
 from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
+from coterie.source.git.committed_files import CommittedFiles
 from coterie.system.directories import ignores_case, open_directory
 from coterie_protocols.errors import UserError
 

@@ -6,10 +6,10 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.source.value_files import DEFAULT_VALUE_FILES
 from coterie.cli.render.output import print_message
 from coterie.features.exec.options import Options, is_within
 from coterie.features.exec.tree import LocalTree
+from coterie.source.value_files import DEFAULT_VALUE_FILES
 
 _SYSTEM_DIRS: Final = ("/bin", "/dev", "/etc", "/lib", "/lib64", "/nix", "/opt", "/proc", "/sbin", "/sys", "/usr")
 """Each machine has its own files there."""

@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path, PurePosixPath
 from typing import Any
 
-from coterie.actions.source.home_directories import contains_home
+from coterie.source.home_directories import contains_home
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
 

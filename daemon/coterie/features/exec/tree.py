@@ -11,18 +11,18 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from zipfile import ZipFile
 
-from coterie.actions.source.data_directories import DataDirectories
-from coterie.actions.source.git.committed_files import CommittedFiles
-from coterie.actions.source.git.git_command import find_source_root, run_git_if_repository
-from coterie.actions.source.home_directories import contains_home
-from coterie.actions.source.tree import fits_in_source, list_source_files, list_tracked_files, pack_source
-from coterie.actions.source.value_files import DEFAULT_VALUE_FILES
-from coterie.actions.source.work_tree import FILES_MAX, LARGEST_FILES_SHOWN, TreeTooLarge
 from coterie.cli.render.output import print_message
 from coterie.features.exec.local_files import read_deliveries
 from coterie.features.exec.options import is_in_git, is_within
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.humanize import format_binary_size, format_count
+from coterie.source.data_directories import DataDirectories
+from coterie.source.git.committed_files import CommittedFiles
+from coterie.source.git.git_command import find_source_root, run_git_if_repository
+from coterie.source.home_directories import contains_home
+from coterie.source.tree import fits_in_source, list_source_files, list_tracked_files, pack_source
+from coterie.source.value_files import DEFAULT_VALUE_FILES
+from coterie.source.work_tree import FILES_MAX, LARGEST_FILES_SHOWN, TreeTooLarge
 from coterie_protocols.errors import UserError, format_truncated_list
 
 

@@ -6,11 +6,11 @@ from functools import partial
 import trio
 
 from coterie.actions.runner.jobs.job_runner import JobRunner
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.features import load_entries
 from coterie.features.migration.obstacles import find_token_warnings
 from coterie.features.migration.state import MigrationState
 from coterie.forge.repositories.commit_files import check_out
+from coterie.sandbox.untrusted_files import create_temporary_tree
 
 
 async def predict_failures(state: MigrationState, files: Iterable[str], runner: JobRunner) -> dict[str, list[str]]:

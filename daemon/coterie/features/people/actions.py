@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.approvals import decide_tasks, list_waiting_gates
 from coterie.cluster.runs.reruns import RerunPlanner
@@ -17,6 +16,7 @@ from coterie.forge.permission_estimates import estimate_permissions
 from coterie.forge.permissions import Permission, fetch_permission, is_team_member, resolve_approver
 from coterie.forge.sync.service import RepositoryService
 from coterie.node.interface import Node
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.clock.people import TEAMS_MAX, Person, get_team, name_forge_approver
 from coterie_protocols.errors import NotAllowed, NotFound, UserError

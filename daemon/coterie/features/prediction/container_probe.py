@@ -21,9 +21,9 @@ from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.jobs.job_request import JobRequest
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
-from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.app.local.local_artifact_store import LocalArtifactStore
 from coterie.features.prediction.machine import Machine
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid, RunId
 from coterie_protocols.workflow.model import Json, Submission

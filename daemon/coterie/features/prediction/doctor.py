@@ -5,7 +5,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coterie.actions.source.git.repository_names import find_repository_names
 from coterie.app.local.standalone_settings import LocalLabels
 from coterie.app.runner_settings import build_runner_settings, detect_container_engine
 from coterie.cli.admin.doctor_machine import Check
@@ -20,6 +19,7 @@ from coterie.features.prediction.preflight import Capabilities, InspectedJob, fi
 from coterie.formats.documents import MemberDocument
 from coterie.formats.humanize import format_names
 from coterie.settings.settings import Settings
+from coterie.source.git.repository_names import find_repository_names
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.errors import UserError
 from coterie_protocols.resources import Resources, parse_resource_label

@@ -12,15 +12,15 @@ from coterie.actions.runner.images.images import list_base_images
 from coterie.actions.runner.job_helpers.buildx.dockerfile import list_flags
 from coterie.actions.runner.job_helpers.buildx.instructions import parse_instructions
 from coterie.actions.runner.job_helpers.buildx.options import parse_options
-from coterie.actions.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
-from coterie.actions.sandbox.network.network_config import TUN_DEVICE
-from coterie.actions.sandbox.processes.permissions import DEVICES
 from coterie.app.local.obstacle import Obstacle
 from coterie.features.prediction.compose_builds import ComposeService, list_compose_services, list_texts
 from coterie.features.prediction.dockerfile_limits import find_dockerfile_limits
 from coterie.features.prediction.invalid_images import inspect_image
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles
+from coterie.sandbox.isolation.failure_hints import MORE_IDS_REMEDY
+from coterie.sandbox.network.network_config import TUN_DEVICE
+from coterie.sandbox.processes.permissions import DEVICES
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
 

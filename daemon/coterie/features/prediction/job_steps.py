@@ -7,8 +7,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.source.requirements import read_local_action
 from coterie.features.prediction.known_values import UNKNOWN, KnownValues
+from coterie.source.requirements import read_local_action
 from coterie.system.machine import get_architecture
 from coterie_protocols.workflow.model import Defaults, Json, PlannedJob, Step, Submission
 from coterie_protocols.workflow.planning.static_contexts import build_static_contexts

@@ -26,11 +26,11 @@ from coterie.actions.runner.jobs.environment import build_base_environment
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationFailed, ResourceLimits
-from coterie.actions.sandbox.isolation.rootless_overlay import RootlessOverlay
-from coterie.actions.sandbox.processes.users import read_subordinate_ids
-from coterie.actions.sandbox.workspace import Workspace
 from coterie.app.local.label_images import list_service_image_labels
+from coterie.sandbox.isolation.isolation import Isolation, IsolationFailed, ResourceLimits
+from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
+from coterie.sandbox.processes.users import read_subordinate_ids
+from coterie.sandbox.workspace import Workspace
 
 SUDO_S_MAX: Final = 10.0
 USE_BWRAP: Final = "use the isolation level `bwrap` (see `coterie doctor`)"

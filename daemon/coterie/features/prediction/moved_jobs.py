@@ -6,10 +6,10 @@ from pathlib import Path
 import trio
 
 from coterie.actions.runner.jobs.job_runner import JobRunner
-from coterie.actions.sandbox.isolation.isolation import IsolationFailed
 from coterie.app.local.obstacle import Obstacle
 from coterie.features.prediction.machine import Machine, get_search_path
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles
+from coterie.sandbox.isolation.isolation import IsolationFailed
 from coterie_protocols.workflow.model import PlannedJob, Submission
 
 

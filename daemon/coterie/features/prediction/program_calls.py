@@ -13,10 +13,10 @@ from typing import Final
 
 from coterie.actions.runner.job_helpers.as_root import parse_sudo_arguments
 from coterie.actions.runner.job_helpers.setup.version_files import get_nested
-from coterie.actions.sandbox.untrusted_files import read_guarded
 from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.known_values import UNKNOWN, VALUES_CHARS_MAX
 from coterie.features.prediction.shell_commands import parse_script
+from coterie.sandbox.untrusted_files import read_guarded
 
 FILE_BYTES_MAX: Final = 512 * 1024
 JOB_BYTES_MAX: Final = 2 * 1024 * 1024

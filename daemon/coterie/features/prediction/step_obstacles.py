@@ -12,8 +12,6 @@ from coterie.actions.runner.containers.engine import SlowEngine
 from coterie.actions.runner.job_helpers.as_root import COMMANDS, find_missing_packages, strip_apt_options
 from coterie.actions.runner.jobs.environment import build_image_path
 from coterie.actions.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
-from coterie.actions.sandbox.image_programs import find_image_program
-from coterie.actions.sandbox.isolation.remedies import format_ids_remedy
 from coterie.app.local.obstacle import Obstacle
 from coterie.features.prediction.compose_builds import PROJECT_VARIABLE, list_compose_services
 from coterie.features.prediction.engine_limits import find_engine_limits, needs_buildkit
@@ -22,6 +20,8 @@ from coterie.features.prediction.job_steps import ReachableStep
 from coterie.features.prediction.machine import Machine
 from coterie.features.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
 from coterie.features.prediction.published_ports import find_unavailable_ports, list_published_ports
+from coterie.sandbox.image_programs import find_image_program
+from coterie.sandbox.isolation.remedies import format_ids_remedy
 from coterie.system.packages import format_package_suggestion
 
 _SETUP_ACTIONS: Final = {

@@ -17,7 +17,6 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from coterie.actions.runner.service.http import HttpRequest, Response, build_json_response
-from coterie.actions.source.git.git_command import GitFailed
 from coterie.features.relay.api.api_relay import ApiRelay
 from coterie.features.relay.api.api_routes import find_route
 from coterie.features.relay.git.git_relay import GitRelay
@@ -32,6 +31,7 @@ from coterie.forge.public_fields import select_anonymous_fields
 from coterie.forge.repositories.forge_queries import fetch_status
 from coterie.forge.shared_actions import find_shared_credential
 from coterie.node.ports.relay import API_PATH, REPOSITORY_PATH, SHARED_PATH
+from coterie.source.git.git_command import GitFailed
 from coterie_protocols.errors import BadMessage, UserError
 
 _GIT_PATH: Final = re.compile(r"(.*?)(?:\.git)?(/info/refs|/git-(?:upload|receive)-pack|/info/lfs/.*)")

@@ -9,8 +9,6 @@ from typing import Final
 import httpx
 import structlog
 
-from coterie.actions.source.git.anonymous import build_authorization_environment
-from coterie.actions.source.git.git_command import GitFailed
 from coterie.features.relay.dependabot_rules import authorize_dependabot_ref
 from coterie.features.relay.git.closing_keywords import reject_foreign_closing, reject_reopening
 from coterie.features.relay.git.git_protocol import RefUpdate
@@ -20,6 +18,8 @@ from coterie.features.relay.grant import Grant, RelayError
 from coterie.features.relay.protection import find_auto_merge, is_branch_protected, is_tag_protected
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.credentials.tokens import build_git_authorization
+from coterie.source.git.anonymous import build_authorization_environment
+from coterie.source.git.git_command import GitFailed
 from coterie_protocols.errors import UserError
 
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"

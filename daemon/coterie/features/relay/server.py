@@ -18,7 +18,6 @@ import trio
 
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.actions.runner.service.http import JobConnections
-from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.cluster.repository_records import record_job_edit
 from coterie.features.relay.connection import RelayConnection
 from coterie.features.relay.git.push_recorder import PushRecorder
@@ -37,6 +36,7 @@ from coterie.forge.repositories.git import GitRepository
 from coterie.forge.shared_actions import SharingRepositories
 from coterie.node.interface import Node
 from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.disk import make_private_dir
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import TaskSpec

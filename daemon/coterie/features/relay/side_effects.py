@@ -11,7 +11,6 @@ from urllib.parse import quote
 
 import trio
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import build_tag_push_key
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.git.push_checks import Quarantine
@@ -22,6 +21,7 @@ from coterie.features.relay.ref_rules import RefRules
 from coterie.forge.events.pull_request_events import get_head_branch, is_from_fork
 from coterie.forge.events.pushers import PusherFinder
 from coterie.forge.repositories.forge_queries import Document
+from coterie.source.git.changes import NULL_SHA
 
 TAG_WAIT_S_MAX: Final = 3.0
 """The whole wait is spent on a tag that is too old for the activity log."""

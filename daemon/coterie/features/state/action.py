@@ -20,8 +20,6 @@ from coterie.actions.runner.built_in.container_runtime import PYTHON as CONTAINE
 from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.jobs.contexts import JobAttempt, build_needs_context
 from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
-from coterie.actions.sandbox.hosted_paths import HOSTED_HOME
-from coterie.actions.sandbox.image_programs import has_image_path
 from coterie.features.state import request
 from coterie.features.state.contents import Contents, SingleTree
 from coterie.features.state.keeper import Keeper, NamedKeeper
@@ -30,6 +28,8 @@ from coterie.features.state.saver import CONTAINERS_HINT, CONTAINERS_PROBLEM, Sa
 from coterie.features.state.saves import hash_json
 from coterie.features.state.snapshots import StateDirectory
 from coterie.formats.quantities import parse_duration_s
+from coterie.sandbox.hosted_paths import HOSTED_HOME
+from coterie.sandbox.image_programs import has_image_path
 from coterie_protocols.names import SAVE_AFTER_STOP, STATE_NAME_PATTERN, STATE_NAME_RULE
 
 INTERVAL_S_MIN: Final = 1.0

@@ -7,8 +7,8 @@ Nothing is saved in between unless the program asks, because it may be rewriting
 import trio
 
 from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
-from coterie.actions.sandbox.isolation.job_processes import JobProcesses
 from coterie.features.state.saver import Saver
+from coterie.sandbox.isolation.job_processes import JobProcesses
 from coterie.system.stop_times import JOB_STOP_S_MAX, STATE_GRACE_S, STOP_SAVE_S_MAX
 
 

@@ -10,9 +10,9 @@ import trio
 
 from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.jobs.feature_actions import LastLook, RunningJob
-from coterie.actions.sandbox.isolation.job_processes import JobProcesses, SupervisorLost
 from coterie.features.state.contents import Contents, IsMapped
 from coterie.features.state.keeper import Keeper, NamedKeeper, Outcome, TurnLost
+from coterie.sandbox.isolation.job_processes import JobProcesses, SupervisorLost
 from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.errors import TryLater, UserError
 

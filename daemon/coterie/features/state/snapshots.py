@@ -14,12 +14,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coterie.actions.sandbox.removal import remove_path
 from coterie.features.state.blocks import DATA_BYTES_MAX, Block, TreeBuilder, compute_digest, iter_items_untrusted
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.holes import HOLE_SIZES, iter_extents, may_have_holes, store_hole
 from coterie.features.state.stamps import compute_stamp, stamps_mapped_writes
 from coterie.formats.humanize import format_binary_size, format_count
+from coterie.sandbox.removal import remove_path
 from coterie.system.directories import open_directory
 from coterie.system.disk import write_with_reserve
 from coterie_protocols.errors import BadMessage, UserError

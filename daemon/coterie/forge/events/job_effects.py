@@ -7,7 +7,6 @@ The rules compare commits. Only changes of reviewers, which name no commit, also
 from collections.abc import Sequence
 from typing import Final
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.events.activities import Activity, State
 from coterie.forge.events.job_pushes import JobPushes
@@ -16,6 +15,7 @@ from coterie.forge.events.pull_request_events import get_head_branch, is_from_fo
 from coterie.forge.events.pushes import BRANCH
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
+from coterie.source.git.changes import NULL_SHA
 
 _CODE_OWNERS: Final = tuple(f"{prefix}CODEOWNERS" for prefix in ("", "docs/", ".github/", ".gitea/", ".forgejo/"))
 

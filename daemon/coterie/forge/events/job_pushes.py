@@ -17,7 +17,6 @@ from typing import Final
 
 import trio
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import (
     EDIT_PENDING,
     EDIT_PREFIX,
@@ -32,6 +31,7 @@ from coterie.cluster.repository_records import (
     update_notes,
 )
 from coterie.node.interface import Node
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.repositories import build_topic

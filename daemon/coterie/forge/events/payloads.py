@@ -8,7 +8,6 @@ from dataclasses import replace
 from typing import Final
 from urllib.parse import quote
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.runs.submission import TITLE_CHARS_MAX
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, is_denied
@@ -17,6 +16,7 @@ from coterie.forge.public_fields import RELATED_REPOSITORIES, select_public_fiel
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.subscription import Subscription
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.planning.static_contexts import build_user_payload

@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import OPENED_PULL
 from coterie.cluster.runs.fork_requests import get_decision_to_act_on
 from coterie.forge.client.api import GitHubApi
@@ -36,6 +35,7 @@ from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, parse_time
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.recorder import ChangeRecorder
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.results import PULL_REQUEST_CLOSED
 from coterie_protocols.workflow.events.trigger_filters import get_string_at

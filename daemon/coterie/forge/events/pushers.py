@@ -10,12 +10,12 @@ from typing import Final, NamedTuple
 import structlog
 import trio
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, ForgeUnreachable, RateLimited, is_denied
 from coterie.forge.events.events import get_account_id
 from coterie.forge.events.pushes import TAG
 from coterie.forge.repositories.forge_queries import Document
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 from coterie_protocols.workflow.model import Json

@@ -10,9 +10,9 @@ from typing import Final
 
 import trio
 
-from coterie.actions.source.git.changes import COMMIT_FORMAT, COMMITS_MAX, NULL_SHA, PAYLOAD_COMMITS_MAX, parse_commit
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.watch_list import PATH_CHARS_MAX, REFS_MAX
+from coterie.source.git.changes import COMMIT_FORMAT, COMMITS_MAX, NULL_SHA, PAYLOAD_COMMITS_MAX, parse_commit
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.workflow.model import Json
 

@@ -4,7 +4,6 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.forge.events.events import RepositoryEvent, build_delete_event, build_push_events
 from coterie.forge.events.job_pushes import JobPushes
 from coterie.forge.events.merges import has_ancestor
@@ -15,6 +14,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import RefChanges
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.recorder import ChangeRecorder
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
 
 REWINDS_MAX: Final = 5

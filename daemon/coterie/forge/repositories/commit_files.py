@@ -8,12 +8,12 @@ from pathlib import Path
 import structlog
 import trio
 
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
-from coterie.actions.source.git.git_view import git_view
-from coterie.actions.source.history import append_history
-from coterie.actions.source.requirements import find_requirements
-from coterie.actions.source.tree import pack_directory
 from coterie.forge.repositories.git import GitRepository
+from coterie.sandbox.untrusted_files import create_temporary_tree
+from coterie.source.git.git_view import git_view
+from coterie.source.history import append_history
+from coterie.source.requirements import find_requirements
+from coterie.source.tree import pack_directory
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.blobs.registration import TEXT_CHARS_MAX

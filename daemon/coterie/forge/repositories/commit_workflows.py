@@ -14,7 +14,6 @@ import structlog
 import trio
 
 from coterie.actions.runner.actions.action_errors import CalledWorkflowUnavailable
-from coterie.actions.source.git.repository_names import build_repository_facts
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.reuse import prefer_providers
 from coterie.cluster.runs.submission import TITLE_CHARS_MAX, get_next_run_number
@@ -34,6 +33,7 @@ from coterie.forge.repositories.pushing_steps import list_pushing_jobs
 from coterie.forge.repositories.subscription import Subscription
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs, BlobTooLarge
+from coterie.source.git.repository_names import build_repository_facts
 from coterie.system.disk import DiskFailed, explain_os_error
 from coterie.system.error_boundaries import InternalError, contain_errors
 from coterie.system.exception_groups import flatten_exceptions

@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from coterie.actions.source.git.repository_names import derive_full_name
 from coterie.forge.events.pushes import BRANCH
 from coterie.forge.repositories.git import GitRepository
+from coterie.source.git.repository_names import derive_full_name
 
 _COMMON_DEFAULT_BRANCHES: Final = ("main", "master")
 

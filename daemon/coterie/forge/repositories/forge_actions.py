@@ -7,10 +7,10 @@ from math import inf
 from typing import Any, Final, Literal, NamedTuple
 from urllib.parse import quote
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.workflow_modes import get_file_name
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.client.responses import ApiError, ApiResponse, is_denied
+from coterie.source.git.changes import NULL_SHA
 
 ForgeState = Literal["active", "disabled", "unknown"]
 NEWEST_RUNS_MAX: Final = 50

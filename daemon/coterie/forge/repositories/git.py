@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.source.git.git_command import GitFailed, git
-from coterie.actions.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
+from coterie.source.git.git_command import GitFailed, git
+from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.errors import UserError
 
 GIT_S_MAX: Final = 60.0

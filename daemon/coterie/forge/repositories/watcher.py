@@ -11,7 +11,6 @@ from typing import Any
 
 import trio
 
-from coterie.actions.source.git.repository_names import build_host_facts, list_repository_names
 from coterie.forge.events.absences import Absences
 from coterie.forge.events.pushers import Pushers
 from coterie.forge.events.pushes import BRANCH, read_refs
@@ -23,6 +22,7 @@ from coterie.forge.repositories.git import GitRepository, open_repository
 from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchEntry, WatchList
+from coterie.source.git.repository_names import build_host_facts, list_repository_names
 from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.transitions import SYNCED_KEY
 from coterie_protocols.errors import NotFound, UserError

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from coterie.actions.source.git.repository_names import normalize_repository_name
 from coterie.cluster.secrets.repository_owners import confirm_owner
 from coterie.cluster.triggers.views import AddOptions
 from coterie.cluster.workflow_modes import (
@@ -34,6 +33,7 @@ from coterie.forge.sync.patterns import Pattern, find_pattern, override_options,
 from coterie.forge.sync.poller import build_cursors
 from coterie.forge.sync.shared_repositories import SharedEntry
 from coterie.forge.sync.sharing import Sharing, plan_sharing
+from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic

@@ -10,7 +10,6 @@ from urllib.parse import urlsplit
 
 import trio
 
-from coterie.actions.source.git.repository_names import build_host_facts, normalize_repository_name
 from coterie.forge.client.clients import ForgeClients
 from coterie.forge.client.responses import APP_SOURCE, STORED_TOKEN, ApiError, ForgeUnreachable
 from coterie.forge.credentials.tokens import (
@@ -26,6 +25,7 @@ from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_sta
 from coterie.forge.repositories.git import GitReadError, open_repository
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.forge.sync.mirrors import RemoteRepository, find_remote_default_branch
+from coterie.source.git.repository_names import build_host_facts, normalize_repository_name
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, derive_repository_id
 

@@ -11,12 +11,12 @@ from weakref import WeakValueDictionary
 import trio
 
 from coterie.actions.runner.job_helpers.git.git_program import build_init_options
-from coterie.actions.sandbox.untrusted_files import remove_tree
-from coterie.actions.source.git.git_command import GitFailed, git
 from coterie.forge.credentials.tokens import Token, build_git_authorization
 from coterie.forge.events.pushes import BRANCH, TAG
 from coterie.forge.hosts import Host
 from coterie.forge.repositories.git import GitReadError, GitRepository
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.source.git.git_command import GitFailed, git
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, RepositoryMode, derive_repository_id

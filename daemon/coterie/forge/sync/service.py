@@ -9,7 +9,6 @@ from typing import Any, Final, Literal
 import structlog
 import trio
 
-from coterie.actions.sandbox.untrusted_files import remove_tree
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.repository_owners import advise_confirmation, has_unconfirmed_owner
 from coterie.cluster.singleton_tasks import SingletonTasks
@@ -52,6 +51,7 @@ from coterie.forge.sync.shared_repositories import SharedRepositories
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.formats.findings import is_rejected_token
 from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, UserError

@@ -13,8 +13,8 @@ from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.built_in.download_artifact import select_names
 from coterie.actions.runner.output.problem_matchers import _resolve_file
 from coterie.actions.runner.steps.environment_files import prepend_paths
-from coterie.actions.sandbox.processes.process_calls import open_memfd
-from coterie.actions.sandbox.untrusted_files import read_guarded
+from coterie.sandbox.processes.process_calls import open_memfd
+from coterie.sandbox.untrusted_files import read_guarded
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.workflow.expressions import ExpressionError, evaluate
 from support.runner_harness import RunnerHarness

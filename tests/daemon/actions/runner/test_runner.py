@@ -11,8 +11,8 @@ import trio
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.output.logs import FileLogs
-from coterie.actions.sandbox.isolation.job_processes import Grace
-from coterie.actions.source.tree import pack_source
+from coterie.sandbox.isolation.job_processes import Grace
+from coterie.source.tree import pack_source
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import ConcurrencyGroup
 from coterie_protocols.effects import NeedResult

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import psutil
 
-from coterie.actions.sandbox.workspace import TRASH_DIR
 from coterie.app.local.execute import lock_work_dir
+from coterie.sandbox.workspace import TRASH_DIR
 
 
 def test_consecutive_runs_reuse_the_work_directory(tmp_path: Path) -> None:

@@ -10,12 +10,12 @@ from coterie.actions.runner.home_caches import HOME_CACHES_DIR, HomeCaches
 from coterie.actions.runner.images.image_space import ImageSpace
 from coterie.actions.runner.job_images.store import ImageIndex, JobImageStore
 from coterie.actions.runner.spares import Recipe, SpareKey, Spares
-from coterie.actions.sandbox.isolation.isolation import NOT_CONFINED, Isolation
 from coterie.cluster.retention.collector import BlobCollector
 from coterie.cluster.retention.disk import HOME_CACHES, IMAGE_LAYERS, IMAGES, SPARE_COPIES, USER_BLOBS, DiskService
 from coterie.cluster.retention.eviction import DAY_MS, GRACE_PERIOD_MS, ClockJumpDetector, RetentionLimits
 from coterie.cluster.retention.inventory import LEGACY_RUNS_KEY, RETAIN, Inventory
 from coterie.cluster.runs.missing_blobs import FileGone
+from coterie.sandbox.isolation.isolation import NOT_CONFINED, Isolation
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid

@@ -145,7 +145,7 @@ else:
 
 
 def test_a_wrapper_that_forwards_the_signal_does_not_double_it(monkeypatch) -> None:
-    monkeypatch.setattr("coterie.actions.sandbox.processes.termination.FORWARD_S", 2.0)
+    monkeypatch.setattr("coterie.sandbox.processes.termination.FORWARD_S", 2.0)
     assert run(sys.executable, "-c", FORWARDER)[1] == b"1\n"
 
 

@@ -6,12 +6,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from coterie.actions.sandbox.workspace import Workspace
 from coterie.features.exec.job.capture import TRIES_DIR
 from coterie.features.exec.live.job_files import Piece, read_piece
 from coterie.features.exec.live.service import LiveOutputService
 from coterie.features.exec.live.shown_output import ShownOutput
 from coterie.formats.saved_output import DIRECTORY, PIPE
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.sync.messages import COMMAND_VERSION
 
 

@@ -11,10 +11,10 @@ import trio
 
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.features.images.manifest import Manifest
 from coterie.features.images.provider import ImageProvider
 from coterie.features.images.service import ImageService
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.system.machine import get_architecture
 from coterie_protocols.errors import UserError
 from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC

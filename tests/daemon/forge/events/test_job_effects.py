@@ -10,7 +10,6 @@ import pytest
 import trio
 
 from coterie.actions.runner.service.http import Response
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import OPENED_PULL, record_job_push
 from coterie.features.relay.git.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
 from coterie.features.relay.git.push_checks import Quarantine
@@ -25,6 +24,7 @@ from coterie.forge.events.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.node.ports.relay import REPOSITORY_PATH
+from coterie.source.git.changes import NULL_SHA
 from daemon.forge.sync.test_added_on_github import CI, open_pull_request, push
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge

@@ -8,10 +8,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.forge.client.api import GitHubApi
 from coterie.forge.events.pushers import WAIT_S_MAX, PusherFinder, read_webhook_pushers
 from coterie.forge.hosts import apply_kind, parse_host
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.clock.people import UNKNOWN_USER
 
 MAIN, GOOD, BAD = "refs/heads/main", "a" * 40, "b" * 40

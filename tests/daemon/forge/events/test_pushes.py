@@ -2,13 +2,13 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.source.git import git_command
 from coterie.forge.events import pushes
 from coterie.forge.events.merges import merge_pull_request
 from coterie.forge.events.pushes import NULL_SHA, Push, Refs, iter_changed_refs, read_push, read_refs
 from coterie.forge.repositories.directories import derive_repository_name, find_default_branch
 from coterie.forge.repositories.git import GitReadError, GitRepository, open_repository
 from coterie.forge.repositories.progress import Progress
+from coterie.source.git import git_command
 from support.git_repository import WorkTree
 
 

@@ -5,10 +5,10 @@ from unittest.mock import patch
 import pytest
 
 from coterie.actions.runner.job_helpers.git import checkout
-from coterie.actions.source.extraction import read_history, unpack_source
 from coterie.forge.events.pushes import read_push, read_refs
 from coterie.forge.repositories.commit_files import UTF8_BYTES_MAX, pack_commit, read_workflow_files
 from coterie.forge.repositories.git import open_repository
+from coterie.source.extraction import read_history, unpack_source
 from coterie_protocols.workflow.blobs.registration import TEXT_CHARS_MAX
 from support.git_repository import WorkTree
 

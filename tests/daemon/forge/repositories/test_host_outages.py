@@ -9,9 +9,9 @@ import trio
 
 from coterie.actions.runner.actions.action_finder import load_called_workflows
 from coterie.actions.runner.actions.action_sources import ActionSources
-from coterie.actions.source.git.git_command import GitFailed
 from coterie.forge.repositories import host_outages
 from coterie.forge.repositories.host_outages import OUTAGE_MEMORY_S, RETRY_S_MAX, HostOutages
+from coterie.source.git.git_command import GitFailed
 from coterie_protocols.errors import UserError
 from daemon.actions.runner.actions.test_action_sources import serve_hub
 from daemon.forge.repositories.test_hostile_commits import CI, build_caller, list_errors

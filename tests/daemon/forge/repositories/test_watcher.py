@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.actions.source.extraction import unpack_source
+from coterie.source.extraction import unpack_source
 from coterie.system.disk import DiskFailed
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.encoding import Cid

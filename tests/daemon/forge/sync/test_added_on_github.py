@@ -14,7 +14,6 @@ import pytest
 import trio
 
 from coterie.actions.runner.caches import get_cache_scopes
-from coterie.actions.source.git.git_command import GitFailed
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.features.relay.api import edit_recording
@@ -31,6 +30,7 @@ from coterie.forge.sync import added_poller
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
+from coterie.source.git.git_command import GitFailed
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import UserError

@@ -24,13 +24,13 @@ from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.actions.reporting_actions import find_matching_pattern, format_skip_caveat
 from coterie.actions.runner.built_in import is_built_in, load_built_in
 from coterie.actions.runner.steps.step_use import JobStepFailed, ResolvedAction, StepInstance
-from coterie.actions.sandbox.untrusted_files import (
+from coterie.sandbox.untrusted_files import (
     create_temporary_tree,
     is_free_of_symlinks,
     move_directory_into,
     read_guarded,
 )
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
 from coterie.system.input_files import read_workflow_in_tree
 from coterie.system.symlinks import path_exists
@@ -167,7 +167,7 @@ class ActionFinder:
             if isinstance(self._file, RepositoryAction):
                 path, data = self._file.path, await self._download_lock(self._file)
             elif self._source is not None:
-                from coterie.actions.source.extraction import read_source_file
+                from coterie.source.extraction import read_source_file
 
                 path = self._path
                 data = await trio.to_thread.run_sync(read_source_file, self._source, LOCK_FILE, FILE_BYTES_MAX)
@@ -313,7 +313,7 @@ def _extract_self_repository(source: Path, staging_dir: Path, directory: Path) -
 
     The tree is staged in `staging_dir`, which steps cannot access.
     """
-    from coterie.actions.source.extraction import unpack_source  # lazy: few runs use `$/path` actions
+    from coterie.source.extraction import unpack_source  # lazy: few runs use `$/path` actions
 
     os.makedirs(directory, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix=".own-", dir=staging_dir, ignore_cleanup_errors=True) as temp_dir:

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.actions.action_errors import ActionNotFound
-from coterie.actions.source.git.git_command import GitFailed, git
-from coterie.actions.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
+from coterie.source.git.git_command import GitFailed, git
+from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.formats.ref_names import BRANCH_PREFIX, TAG_PREFIX, expand_ref
 from coterie_protocols.workflow.syntax.action_reference import RepositoryAction

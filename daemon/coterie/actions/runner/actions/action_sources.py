@@ -37,11 +37,11 @@ from coterie.actions.runner.actions.action_git import (
     resolve_remote_ref,
 )
 from coterie.actions.runner.jobs.job_trace import JobTrace
-from coterie.actions.sandbox.untrusted_files import is_free_of_symlinks, move_directory_into
-from coterie.actions.source.git.anonymous import build_anonymous_environment, build_authorization_environment
-from coterie.actions.source.git.git_command import GitFailed
 from coterie.formats.hosts import is_loopback_host
 from coterie.formats.secret_url import redact_user_info
+from coterie.sandbox.untrusted_files import is_free_of_symlinks, move_directory_into
+from coterie.source.git.anonymous import build_anonymous_environment, build_authorization_environment
+from coterie.source.git.git_command import GitFailed
 from coterie.system.symlinks import path_exists
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.formats.commit_ids import is_commit_id

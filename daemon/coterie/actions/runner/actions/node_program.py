@@ -13,10 +13,10 @@ from coterie.actions.runner.job_helpers.setup.tool_setup import INSTALL_HINT
 from coterie.actions.runner.job_helpers.tools.node import Node
 from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.hosted_paths import HOSTED_TOOL_CACHE
-from coterie.actions.sandbox.image_programs import find_image_program
-from coterie.actions.sandbox.isolation.job_processes import JobCommand
-from coterie.actions.sandbox.processes.image_root import MACHINE_NODE
+from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE
+from coterie.sandbox.image_programs import find_image_program
+from coterie.sandbox.isolation.job_processes import JobCommand
+from coterie.sandbox.processes.image_root import MACHINE_NODE
 from coterie.system.locations import get_home_dir
 
 _IMAGE_HINT: Final = "Add Node.js to the image or the tool cache, or set NODEJS_ORG_MIRROR on the machine."

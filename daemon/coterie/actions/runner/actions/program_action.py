@@ -29,9 +29,9 @@ from coterie.actions.runner.jobs.environment import ARCHIVERS_DIR
 from coterie.actions.runner.steps.step_context import StepContext, format_section
 from coterie.actions.runner.steps.step_process import open_files, run_process
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.job_processes import Exit, JobCommand
-from coterie.actions.sandbox.output_reader import OutputListener
-from coterie.actions.sandbox.untrusted_files import read_guarded
+from coterie.sandbox.isolation.job_processes import Exit, JobCommand
+from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.untrusted_files import read_guarded
 from coterie_protocols.names import IMAGE_PREFIX
 from coterie_protocols.workflow.expressions import evaluate_templates, interpolate
 from coterie_protocols.workflow.model import Json

@@ -17,10 +17,10 @@ from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.spares import JobSpares
 from coterie.actions.runner.steps.environment_files import PATH_BYTES_MAX
-from coterie.actions.sandbox.image_programs import find_image_program
-from coterie.actions.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
-from coterie.actions.sandbox.workspace import Workspace
 from coterie.node.ports.tasks import ArtifactStore
+from coterie.sandbox.image_programs import find_image_program
+from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json, Step, Submission
 
 

@@ -30,7 +30,7 @@ from coterie.actions.runner.caches import (
 )
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.files.hash_files import hash_files
-from coterie.actions.sandbox.workspace import translate_path
+from coterie.sandbox.workspace import translate_path
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError

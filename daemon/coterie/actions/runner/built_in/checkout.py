@@ -26,10 +26,10 @@ from coterie.actions.runner.built_in.helper_process import copy_to_job, generate
 from coterie.actions.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout, take_tree
 from coterie.actions.runner.job_helpers.git.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.actions.runner.jobs.contexts import REMOTE_VARIABLE
-from coterie.actions.source.extraction import measure_history
-from coterie.actions.source.git.git_view import git_view
-from coterie.actions.source.history import append_history, find_ref
-from coterie.actions.source.requirements import may_deepen
+from coterie.source.extraction import measure_history
+from coterie.source.git.git_view import git_view
+from coterie.source.history import append_history, find_ref
+from coterie.source.requirements import may_deepen
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Json, Submission

@@ -9,7 +9,7 @@ from typing import Final
 
 from coterie.actions.runner.built_in.action import ActionCall, BuiltInAction, get_input
 from coterie.actions.runner.containers.platforms import BUILDER_NAME, NATIVE_PLATFORM, list_platforms
-from coterie.actions.sandbox.hosted_paths import DOCKER_SOCKET
+from coterie.sandbox.hosted_paths import DOCKER_SOCKET
 
 ONE_BUILDER: Final = "the job's engine has one builder, Podman's"
 _NO_BUILDKIT: Final = "Podman's builder is used instead of BuildKit"

@@ -19,9 +19,9 @@ from coterie.actions.runner.built_in.action import ActionCall, ActionContainer, 
 from coterie.actions.runner.built_in.container_runtime import PYTHON as CONTAINER_PYTHON
 from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
-from coterie.actions.sandbox.isolation.job_processes import CannotStart, JobCommand, JobProcesses, SupervisorLost
-from coterie.actions.sandbox.output_reader import OutputListener
-from coterie.actions.sandbox.processes.image_root import HELPER_BIN_DIR
+from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, JobProcesses, SupervisorLost
+from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.processes.image_root import HELPER_BIN_DIR
 from coterie_protocols.workflow.model import Json
 
 

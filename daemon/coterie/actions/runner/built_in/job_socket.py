@@ -8,7 +8,7 @@ import trio
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed
 from coterie.actions.runner.built_in.helper_process import generate_file_name
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie.system.disk import translate_disk_errors
 from coterie.system.locations import shorten_socket_path
 

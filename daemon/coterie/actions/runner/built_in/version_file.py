@@ -7,7 +7,7 @@ from typing import Final, TypeVar, cast
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_input
 from coterie.actions.runner.built_in.helper_process import generate_file_name, run_helper
-from coterie.actions.sandbox.untrusted_files import read_guarded
+from coterie.sandbox.untrusted_files import read_guarded
 from coterie.system.input_files import decode_text
 from coterie_protocols.errors import UserError
 

@@ -23,7 +23,8 @@ from typing import Any, Final, Literal
 import trio
 
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.job_processes import (
+from coterie.formats.lines import SplitPolicy
+from coterie.sandbox.isolation.job_processes import (
     CannotStart,
     CommandOutput,
     Exit,
@@ -32,8 +33,7 @@ from coterie.actions.sandbox.isolation.job_processes import (
     LimitExceeded,
     SupervisorLost,
 )
-from coterie.actions.sandbox.output_reader import OutputListener
-from coterie.formats.lines import SplitPolicy
+from coterie.sandbox.output_reader import OutputListener
 from coterie.system.packages import format_package_command
 
 EngineChoice = Literal["auto", "podman", "docker", "none"]

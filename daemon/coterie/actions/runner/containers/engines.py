@@ -20,7 +20,7 @@ from coterie.actions.runner.containers.engine import (
     SlowEngine,
     find_engine,
 )
-from coterie.actions.sandbox.processes.tracking import is_engine_alive, new_spawner_id
+from coterie.sandbox.processes.tracking import is_engine_alive, new_spawner_id
 from coterie.system.changes import ChangeNotifier
 
 OWNER_LABEL: Final = "coterie.owner"

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.sandbox.gpu_pool import GpuAccess
+from coterie.sandbox.gpu_pool import GpuAccess
 
 CDI_DIRECTORIES: Final = (Path("/etc/cdi"), Path("/var/run/cdi"))
 

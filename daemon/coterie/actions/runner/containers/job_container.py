@@ -19,14 +19,14 @@ from coterie.actions.runner.containers.factory import ContainerFactory, build_en
 from coterie.actions.runner.containers.spec import ContainerSpec
 from coterie.actions.runner.files.exchange import ExchangeDirectory
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.job_processes import (
+from coterie.sandbox.isolation.job_processes import (
     CommandOutput,
     Exit,
     JobCommand,
     LimitExceeded,
     StandardStreams,
 )
-from coterie.actions.sandbox.workspace import Workspace, translate_path
+from coterie.sandbox.workspace import Workspace, translate_path
 
 GITHUB_DIR = "/github"
 """The mount point of the job's root directory: /github/workspace, /github/home, /github/workflow.

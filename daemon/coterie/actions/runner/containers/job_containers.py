@@ -20,15 +20,15 @@ from coterie.actions.runner.containers.workspace_mover import WorkspaceMover
 from coterie.actions.runner.files.exchange import ExchangeDirectory
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
-from coterie.actions.sandbox.isolation.isolation import NO_CONTAINERS_BEHIND_FIREWALL, Level, ResourceLimits
-from coterie.actions.sandbox.isolation.job_processes import JobProcesses
-from coterie.actions.sandbox.kill_switch import KillSwitch
-from coterie.actions.sandbox.processes.limits import suggest_memory_label
-from coterie.actions.sandbox.untrusted_files import remove_tree
-from coterie.actions.sandbox.workspace import Workspace
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.lines import SplitPolicy
+from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
+from coterie.sandbox.isolation.isolation import NO_CONTAINERS_BEHIND_FIREWALL, Level, ResourceLimits
+from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.kill_switch import KillSwitch
+from coterie.sandbox.processes.limits import suggest_memory_label
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.workspace import Workspace
 from coterie.system.directories import open_directory
 from coterie_protocols.policy import describe_sandbox_gap
 from coterie_protocols.workflow.model import Json

@@ -16,14 +16,14 @@ from typing import Final
 import trio
 
 from coterie.actions.runner.containers.engine import Engine, EngineClient, EngineFailed, NoEngine, decode_error
-from coterie.actions.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
-from coterie.actions.sandbox.isolation.isolation import (
+from coterie.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
+from coterie.sandbox.isolation.isolation import (
     NO_CONTAINERS_BEHIND_FIREWALL,
     SLIRP_PROGRAM,
     Confinement,
     find_system_program,
 )
-from coterie.actions.sandbox.isolation.job_processes import (
+from coterie.sandbox.isolation.job_processes import (
     CannotStart,
     JobCommand,
     JobProcesses,
@@ -31,9 +31,9 @@ from coterie.actions.sandbox.isolation.job_processes import (
     StandardStreams,
     SupervisorLost,
 )
-from coterie.actions.sandbox.isolation.remedies import format_ids_remedy
-from coterie.actions.sandbox.network.network_config import TUN_DEVICE
-from coterie.actions.sandbox.processes.process_calls import open_memfd
+from coterie.sandbox.isolation.remedies import format_ids_remedy
+from coterie.sandbox.network.network_config import TUN_DEVICE
+from coterie.sandbox.processes.process_calls import open_memfd
 from coterie.system.locations import shorten_socket_path
 from coterie.system.packages import format_package_command
 

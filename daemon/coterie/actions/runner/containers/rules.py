@@ -19,9 +19,9 @@ from coterie.actions.runner.containers.gpu_options import build_gpu_options
 from coterie.actions.runner.containers.job_engine import JobEngine
 from coterie.actions.runner.containers.ulimits import lower_ulimit
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
-from coterie.actions.sandbox.isolation.isolation import Level, ResourceLimits
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
+from coterie.sandbox.isolation.isolation import Level, ResourceLimits
+from coterie.sandbox.workspace import Workspace
 from coterie.system.directories import open_directory
 from coterie.system.symlinks import resolve_links
 

@@ -13,7 +13,7 @@ from coterie.actions.runner.containers.engines import ContainerInfo, wait_until_
 from coterie.actions.runner.containers.factory import ContainerFactory, split_command
 from coterie.actions.runner.containers.spec import ContainerSpec
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.job_processes import CannotStart, LimitExceeded, SupervisorLost
+from coterie.sandbox.isolation.job_processes import CannotStart, LimitExceeded, SupervisorLost
 from coterie_protocols.workflow.model import Json
 
 LINES_MAX: Final = 1000

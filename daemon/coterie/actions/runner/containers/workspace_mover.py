@@ -9,7 +9,7 @@ from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie.system.directories import open_directory
 
 

@@ -8,8 +8,8 @@ import trio
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed
 from coterie.actions.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
-from coterie.actions.sandbox.isolation.job_processes import LimitExceeded
-from coterie.actions.source.manifest import DELETED, MANIFEST_BYTES_MAX, Manifest, decode_manifest_untrusted
+from coterie.sandbox.isolation.job_processes import LimitExceeded
+from coterie.source.manifest import DELETED, MANIFEST_BYTES_MAX, Manifest, decode_manifest_untrusted
 from coterie_protocols.errors import BadMessage, UserError, format_truncated_list
 
 _CONFLICTING: Final = "unknown"

@@ -15,9 +15,6 @@ from coterie.actions.runner.debug.checkouts import Checkouts
 from coterie.actions.runner.debug.shell_session import ShellSession
 from coterie.actions.runner.debug.step_environment import StepEnvironment
 from coterie.actions.runner.jobs.job_state import JobRuntimeState
-from coterie.actions.sandbox.isolation.command_streams import Endpoint, open_pipes
-from coterie.actions.source.manifest import MANIFEST_BYTES_MAX, encode_manifest
-from coterie.actions.source.work_tree import BYTES_MAX
 from coterie.formats.debug_protocol import (
     CHOICES,
     DATA_BYTES_MAX,
@@ -43,6 +40,9 @@ from coterie.formats.debug_protocol import (
 )
 from coterie.formats.humanize import truncate
 from coterie.formats.lines import LineSplitter
+from coterie.sandbox.isolation.command_streams import Endpoint, open_pipes
+from coterie.source.manifest import MANIFEST_BYTES_MAX, encode_manifest
+from coterie.source.work_tree import BYTES_MAX
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import BadMessage, UserError
 

@@ -7,8 +7,6 @@ from uuid import uuid4
 
 import trio
 
-from coterie.actions.sandbox.isolation.command_streams import Endpoint, TerminalRequest
-from coterie.actions.sandbox.isolation.job_processes import StandardStreams
 from coterie.formats.debug_protocol import (
     DATA_BYTES_MAX,
     Data,
@@ -20,6 +18,8 @@ from coterie.formats.debug_protocol import (
     ShellOpened,
     build_unexpected_error,
 )
+from coterie.sandbox.isolation.command_streams import Endpoint, TerminalRequest
+from coterie.sandbox.isolation.job_processes import StandardStreams
 from coterie_protocols.errors import UserError
 
 HISTORY_BYTES_MAX: Final = 1024 * 1024

@@ -15,14 +15,14 @@ from coterie.actions.runner.steps.script_step import resolve_working_directory
 from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_process import open_files, process_files, to_shell_exit_code
 from coterie.actions.runner.steps.step_use import JobStepFailed, StepEffects
-from coterie.actions.sandbox.isolation.job_processes import (
+from coterie.formats.debug_protocol import CHOICES, Exited
+from coterie.sandbox.isolation.job_processes import (
     CannotStart,
     JobCommand,
     LimitExceeded,
     StandardStreams,
     SupervisorLost,
 )
-from coterie.formats.debug_protocol import CHOICES, Exited
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 

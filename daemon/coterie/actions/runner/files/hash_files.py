@@ -9,9 +9,9 @@ from typing import Final, TypeVar
 from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.built_in.helper_process import call_helper
 from coterie.actions.runner.jobs.job_trace import JobTrace
-from coterie.actions.sandbox.isolation.job_processes import JobProcesses, LimitExceeded
-from coterie.actions.sandbox.output_reader import OutputListener
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.isolation.job_processes import JobProcesses, LimitExceeded
+from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.expressions import ExpressionError, to_text
 from coterie_protocols.workflow.model import Json
 

@@ -18,8 +18,8 @@ from coterie.actions.runner.containers.podman_limits import UNCONFINED_BUILDS, p
 from coterie.actions.runner.containers.spec import ContainerSpec
 from coterie.actions.runner.images.images import list_base_images
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.job_processes import Exit
-from coterie.actions.sandbox.untrusted_files import read_guarded, remove_tree
+from coterie.sandbox.isolation.job_processes import Exit
+from coterie.sandbox.untrusted_files import read_guarded, remove_tree
 from coterie.system.locations import get_home_dir
 
 BUILD_FILE_BYTES_MAX: Final = 1024**2

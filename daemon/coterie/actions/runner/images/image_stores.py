@@ -31,7 +31,7 @@ from coterie.actions.runner.images.store_directories import (
     lock_directory,
     remove_directory,
 )
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.apparmor import add_launcher
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import unix_ms

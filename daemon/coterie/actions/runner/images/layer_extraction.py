@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 
 from coterie.actions.runner.images.image_names import CACHE_KEY_PREFIX, UNEXPANDED_INSTRUCTIONS
 from coterie.actions.runner.images.store_directories import create_lock_files
-from coterie.actions.sandbox.untrusted_files import read_guarded
+from coterie.sandbox.untrusted_files import read_guarded
 from coterie.system.directories import open_directory
 
 RECORDS_BYTES_MAX: Final = 32 * 1024**2

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from coterie.actions.runner.images.image_names import HUB
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.locations import get_home_dir
 
 LOGINS_HINT: Final = (

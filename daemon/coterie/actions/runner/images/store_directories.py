@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 
 REMOVED_PREFIX: Final = "removed-"
 _LOCK_FILES: Final = tuple(

@@ -31,7 +31,7 @@ _APT_DEFAULT_OPTIONS = ("-o", "APT::Get::Assume-Yes=true", "-o", "APT::Sandbox::
 """Assume yes, as on GitHub, and download as root, because the namespace has no `_apt` user."""
 _CLONE_NEWUSER = 0x10000000
 _ROOT_NAMESPACE = "/dev/coterie-root"
-"""The user namespace with subordinate IDs, if there is one: see `coterie.actions.sandbox.processes.users`."""
+"""The user namespace with subordinate IDs, if there is one: see `coterie.sandbox.processes.users`."""
 OWNERSHIP_COMMANDS = ("chown", "chgrp", "install")
 """Commands that are wrapped under `sudo`. The job's user is root there, so its usual ID does not exist."""
 OWNERSHIP_VARIABLE = "COTERIE_OWNERSHIP"
@@ -39,7 +39,7 @@ OWNERSHIP_VARIABLE = "COTERIE_OWNERSHIP"
 _OVERFLOW_ID = 65534
 """The ID of `nobody`, and the apparent owner of every file whose real owner is not mapped in the namespace."""
 _HOSTED_USER = "runner"
-"""As in `coterie.actions.sandbox.processes.masking`, which this script cannot import."""
+"""As in `coterie.sandbox.processes.masking`, which this script cannot import."""
 _COMMAND_CHARS_MAX = 4096
 """As in sudo, SUDO_COMMAND is truncated, because the kernel limits the size of a variable."""
 _BIN_DIR = "/usr/bin"

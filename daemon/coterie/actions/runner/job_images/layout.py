@@ -25,18 +25,18 @@ from coterie.actions.runner.job_images.store import UnpackedImage
 from coterie.actions.runner.jobs.environment import COMMANDS_DIR
 from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
 from coterie.actions.runner.jobs.sandboxes import SandboxSettings
-from coterie.actions.sandbox.hosted_paths import HOSTED_SUPPORT
-from coterie.actions.sandbox.image_programs import read_image_text
-from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation, list_runtime_paths
-from coterie.actions.sandbox.isolation.strict import CERTIFICATE_VARIABLES
-from coterie.actions.sandbox.processes.image_root import (
+from coterie.sandbox.hosted_paths import HOSTED_SUPPORT
+from coterie.sandbox.image_programs import read_image_text
+from coterie.sandbox.isolation.isolation import Confinement, Isolation, list_runtime_paths
+from coterie.sandbox.isolation.strict import CERTIFICATE_VARIABLES
+from coterie.sandbox.processes.image_root import (
     ENGINE_PATHS,
     HELPER_BIN_DIR,
     MACHINE_DIR,
     MACHINE_NODE,
     SUPPORT_DIR,
 )
-from coterie.actions.sandbox.processes.masking import HOSTED_USER
+from coterie.sandbox.processes.masking import HOSTED_USER
 
 _BIN_DIR: Final = f"{SUPPORT_DIR}/bin"
 _DRIVER_DIR: Final = f"{SUPPORT_DIR}/drivers"

@@ -9,8 +9,8 @@ import trio
 from coterie.actions.runner.job_images.layout import add_image
 from coterie.actions.runner.job_images.store import UnpackedImage
 from coterie.actions.runner.jobs.job_runner import JobRunner
-from coterie.actions.sandbox.isolation.isolation import NotConfined, ResourceLimits
-from coterie.actions.sandbox.isolation.job_processes import (
+from coterie.sandbox.isolation.isolation import NotConfined, ResourceLimits
+from coterie.sandbox.isolation.job_processes import (
     CannotStart,
     Grace,
     JobCommand,

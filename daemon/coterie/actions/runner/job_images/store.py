@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.apparmor import add_launcher
 from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import translate_disk_errors, write_file_durably

@@ -14,8 +14,8 @@ import zlib
 from collections.abc import Iterator
 from typing import Final
 
-from coterie.actions.sandbox.processes.masking import HOSTED_USER
-from coterie.actions.sandbox.processes.users import SubordinateIds, enter_root_namespace
+from coterie.sandbox.processes.masking import HOSTED_USER
+from coterie.sandbox.processes.users import SubordinateIds, enter_root_namespace
 
 ENTRIES_MAX: Final = 5_000_000
 _ACCOUNTS_BYTES_MAX: Final = 2**20

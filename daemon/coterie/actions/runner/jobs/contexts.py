@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.output.masks import Masker
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie.system.machine import get_architecture
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.names import Cid, PeerId, RunId, Status

@@ -22,10 +22,10 @@ from coterie.actions.runner.images.saved_layers import LayerSet, SavedLayers
 from coterie.actions.runner.jobs.environment import COMMANDS_DIR, LAST_RESORT_DIR
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.output.masks import Masker
-from coterie.actions.sandbox.isolation.isolation import Confinement
-from coterie.actions.sandbox.isolation.job_processes import JobProcesses
-from coterie.actions.sandbox.untrusted_files import remove_tree
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.workflow.authority.job_access import CacheAccess
 from coterie_protocols.workflow.authority.job_authority import JobAuthority

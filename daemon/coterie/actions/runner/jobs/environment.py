@@ -17,16 +17,16 @@ from coterie.actions.runner.job_helpers.files import zstd
 from coterie.actions.runner.jobs.hosted_tools import ON_DEMAND, PYTHON_SHIMS_DIR
 from coterie.actions.runner.jobs.package_mirrors import NPM_FILE, PackageMirrors, extract_npm_registries
 from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
-from coterie.actions.sandbox.hosted_paths import HOSTED_HOME
-from coterie.actions.sandbox.isolation.isolation import Confinement
-from coterie.actions.sandbox.isolation.toolchains import (
+from coterie.sandbox.hosted_paths import HOSTED_HOME
+from coterie.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.toolchains import (
     append_toolchain_bins,
     build_toolchain_variables,
     find_toolchains,
     remove_coterie_venv,
     resolve_hidden_symlinks,
 )
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import get_user_homes
 
 COMMANDS_DIR: Final = "commands"

@@ -37,15 +37,15 @@ from coterie.actions.runner.jobs.volumes import add_mounts, grant_volumes
 from coterie.actions.runner.output.masks import MaskedLog
 from coterie.actions.runner.spares import Spares
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.gpu_pool import GpuAccess
-from coterie.actions.sandbox.isolation.failure_hints import build_failure_hints
-from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation, ResourceLimits
-from coterie.actions.sandbox.isolation.job_processes import CannotStart, JobProcesses, job_processes
-from coterie.actions.sandbox.isolation.supervisors import Supervisors
-from coterie.actions.sandbox.isolation.token_files import find_token_files
-from coterie.actions.sandbox.workspace import link_repository_name
 from coterie.formats.generated_steps import PROJECT_VARIABLE
 from coterie.formats.log_lines import IMAGE_LINE_PREFIX
+from coterie.sandbox.gpu_pool import GpuAccess
+from coterie.sandbox.isolation.failure_hints import build_failure_hints
+from coterie.sandbox.isolation.isolation import Confinement, Isolation, ResourceLimits
+from coterie.sandbox.isolation.job_processes import CannotStart, JobProcesses, job_processes
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.isolation.token_files import find_token_files
+from coterie.sandbox.workspace import link_repository_name
 from coterie.system.disk import compute_default_job_disk
 from coterie.system.machine import compute_usable_memory
 from coterie_protocols.names import INTERNET_ONLY_LABEL, OFFLINE_LABEL, PILOT_LABEL

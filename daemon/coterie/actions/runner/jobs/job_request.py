@@ -11,8 +11,8 @@ from coterie.actions.runner.jobs.contexts import (
 )
 from coterie.actions.runner.jobs.feature_actions import FindFeatureAction, find_no_action
 from coterie.actions.runner.output.step_records import StepResult, ignore_step_result
-from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie_protocols.workflow.authority.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import PlannedJob
 

@@ -25,14 +25,14 @@ from coterie.actions.runner.jobs.job_request import JobRequest
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.actions.runner.jobs.sandboxes import Sandboxes
 from coterie.actions.runner.spares import Spares
-from coterie.actions.sandbox.gpu_pool import GpuAccess, GpuPool
-from coterie.actions.sandbox.isolation.control_groups import find_control_groups
-from coterie.actions.sandbox.isolation.isolation import Isolation, ResourceLimits
-from coterie.actions.sandbox.isolation.probe_cache import ProbeCache
-from coterie.actions.sandbox.isolation.strict import StrictUnavailable
-from coterie.actions.sandbox.isolation.supervisors import Supervisors
-from coterie.actions.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
-from coterie.actions.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, make_workspace
+from coterie.sandbox.gpu_pool import GpuAccess, GpuPool
+from coterie.sandbox.isolation.control_groups import find_control_groups
+from coterie.sandbox.isolation.isolation import Isolation, ResourceLimits
+from coterie.sandbox.isolation.probe_cache import ProbeCache
+from coterie.sandbox.isolation.strict import StrictUnavailable
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
+from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, make_workspace
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.policy import DeniedByPolicy

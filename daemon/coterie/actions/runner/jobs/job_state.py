@@ -35,9 +35,9 @@ from coterie.actions.runner.steps.background_steps import BackgroundSteps
 from coterie.actions.runner.steps.conditions import Progress, build_status_functions
 from coterie.actions.runner.steps.environment_files import prepend_paths
 from coterie.actions.runner.steps.step_use import JobStepFailed, StepEffects, StepInstance
-from coterie.actions.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
-from coterie.actions.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie.node.ports.tasks import ArtifactStore
+from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid

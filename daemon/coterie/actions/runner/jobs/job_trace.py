@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
-from coterie.actions.sandbox.untrusted_files import is_free_of_symlinks, read_guarded
+from coterie.sandbox.untrusted_files import is_free_of_symlinks, read_guarded
 from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.workflow.context_paths import find_expression_paths, find_program_paths, find_script_paths
 from coterie_protocols.workflow.events.trigger_filters import get_string_at

@@ -14,8 +14,8 @@ from coterie.actions.runner.jobs.contexts import (
 from coterie.actions.runner.jobs.job_request import JobRequest
 from coterie.actions.runner.jobs.sandboxes import SandboxSettings
 from coterie.actions.runner.jobs.volumes import FindUnlisted, Volume, find_unlisted_locally
-from coterie.actions.sandbox.isolation.isolation import ResourceLimits
-from coterie.actions.sandbox.isolation.job_processes import Grace
+from coterie.sandbox.isolation.isolation import ResourceLimits
+from coterie.sandbox.isolation.job_processes import Grace
 from coterie_protocols.names import RunId
 from coterie_protocols.policy import ALLOW_ALL, Policy
 

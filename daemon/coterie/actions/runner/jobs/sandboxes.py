@@ -7,18 +7,18 @@ from pathlib import Path
 import trio
 
 from coterie.actions.runner.jobs.package_mirrors import PackageMirrors
-from coterie.actions.sandbox.isolation.isolation import Isolation, IsolationSettings, build_confinement
-from coterie.actions.sandbox.isolation.probe import find_isolation
-from coterie.actions.sandbox.isolation.probe_cache import ProbeCache
-from coterie.actions.sandbox.isolation.rootless_overlay import RootlessOverlay
-from coterie.actions.sandbox.isolation.strict import (
+from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, build_confinement
+from coterie.sandbox.isolation.probe import find_isolation
+from coterie.sandbox.isolation.probe_cache import ProbeCache
+from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
+from coterie.sandbox.isolation.strict import (
     StrictSettings,
     StrictUnavailable,
     find_strict_isolation,
     hide_owners_data,
 )
-from coterie.actions.sandbox.isolation.supervisors import Supervisors
-from coterie.actions.sandbox.network.network_config import NetworkPlan
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.network.network_config import NetworkPlan
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.policy import DeniedByPolicy, describe_sandbox_gap
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
@@ -120,7 +120,7 @@ async def complete_isolation(isolation: Isolation, settings: SandboxSettings, on
     if settings.strict is not None and confinement.is_strict:
         confinement = await trio.to_thread.run_sync(hide_owners_data, confinement, settings.strict)
     if settings.strict is not None and confinement.firewall_program and online:
-        from coterie.actions.sandbox.isolation.destinations import resolve_destinations  # local runs do not need it
+        from coterie.sandbox.isolation.destinations import resolve_destinations  # local runs do not need it
 
         mirror_settings = (*mirrors.variables.values(), *mirrors.files.values())
         reachable = await resolve_destinations(settings.strict.reachable, mirror_settings)

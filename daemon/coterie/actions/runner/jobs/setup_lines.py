@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 
 from coterie.actions.runner.jobs.job_request import JobRequest
-from coterie.actions.sandbox.isolation.isolation import Confinement, Isolation
 from coterie.formats.log_lines import END_GROUP, SETUP_GROUP
+from coterie.sandbox.isolation.isolation import Confinement, Isolation
 from coterie.system.machine import explain_architecture
 from coterie_protocols.workflow.authority.job_authority import JobAuthority
 

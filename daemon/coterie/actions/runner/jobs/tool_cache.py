@@ -9,8 +9,8 @@ import os
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from coterie.actions.sandbox.hosted_paths import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
+from coterie.sandbox.workspace import Workspace
 
 
 def list_tool_caches(configured: Path | None, data_dir: Path, environ: Mapping[str, str]) -> tuple[Path, ...]:

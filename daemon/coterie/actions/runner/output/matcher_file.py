@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, cast
 
-from coterie.actions.sandbox.untrusted_files import FILE_SYSTEM_ROOT, read_guarded
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, read_guarded
 from coterie_protocols.scheduling.tasks.step_records import LEVELS
 
 if TYPE_CHECKING:

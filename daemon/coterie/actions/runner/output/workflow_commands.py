@@ -16,9 +16,9 @@ from coterie.actions.runner.output.problem_matchers import MatcherTooSlow, Probl
 from coterie.actions.runner.output.step_records import StepOutput, build_annotation
 from coterie.actions.runner.steps.environment_files import ENV_BLOCKED, FILE_BYTES_MAX
 from coterie.actions.runner.steps.step_use import StepEffects
-from coterie.actions.sandbox.output_reader import OutputListener
-from coterie.actions.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie.formats.command_escapes import BRACKET_ESCAPES, DATA_ESCAPES, PROPERTY_ESCAPES, unescape
+from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie.system.symlinks import resolve_links
 from coterie_protocols.scheduling.tasks.step_records import Level
 

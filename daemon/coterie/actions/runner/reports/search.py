@@ -20,8 +20,8 @@ import trio
 
 from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.reports.durations import SOURCE_SUFFIXES, FileDurations
-from coterie.actions.sandbox.untrusted_files import open_guarded, read_guarded
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.untrusted_files import open_guarded, read_guarded
+from coterie.sandbox.workspace import Workspace
 from coterie.system.symlinks import is_inside
 from coterie_protocols.scheduling.tasks.step_records import JobTests
 from coterie_protocols.workflow.planning.splits import is_plain_path

@@ -18,7 +18,7 @@ from coterie.actions.runner.jobs.job_request import JobRequest
 from coterie.actions.runner.jobs.job_trace import find_opt_out
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, select_added_variables
 from coterie.actions.runner.runs.workflow_instance import WorkflowInstance
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.runs.reuse import Demand, digest_cache, digest_input

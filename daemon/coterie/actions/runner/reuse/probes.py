@@ -26,7 +26,7 @@ from coterie.actions.runner.jobs.job_trace import ARTIFACTS, HEAD_TREE, describe
 from coterie.actions.runner.jobs.tool_cache import link_tool_caches
 from coterie.actions.runner.reuse.job_inputs import describe_match
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import get_home_dir
 from coterie_protocols.names import OFFLINE_LABEL
 from coterie_protocols.policy import find_action_violation

@@ -19,8 +19,8 @@ from coterie.actions.runner.runs.job_evaluator import JobEvaluator
 from coterie.actions.runner.runs.reservation import Reservation
 from coterie.actions.runner.runs.run_machine import RunMachine
 from coterie.actions.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
-from coterie.actions.sandbox.kill_switch import KillSwitch
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.planning.run_options import add_environment
 from coterie_protocols.workflow.planning.splits import find_shard

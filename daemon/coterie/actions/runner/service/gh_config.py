@@ -16,7 +16,7 @@ from typing import Final
 import trio
 
 from coterie.actions.runner.containers.job_container import map_action_paths
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX, shorten_socket_path
 
 _DIRECTORY_VARIABLE: Final = "GH_CONFIG_DIR"

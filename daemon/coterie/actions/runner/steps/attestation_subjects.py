@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.steps.environment_files import BadFileCommand
-from coterie.actions.sandbox.untrusted_files import open_guarded
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.untrusted_files import open_guarded
+from coterie.sandbox.workspace import Workspace
 
 SUBJECTS_MAX: Final = 500
 LINE_CHARS_MAX: Final = 4096

@@ -19,8 +19,8 @@ from coterie.actions.runner.steps.skipped_files import split_step
 from coterie.actions.runner.steps.step_context import StepContext, format_section
 from coterie.actions.runner.steps.step_process import open_files, run_process
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.image_programs import find_image_program
-from coterie.actions.sandbox.isolation.job_processes import JobCommand
+from coterie.sandbox.image_programs import find_image_program
+from coterie.sandbox.isolation.job_processes import JobCommand
 
 _ARGUMENTS: Final = {
     "bash": "--noprofile --norc -e -o pipefail {0}",

@@ -12,8 +12,8 @@ import trio
 from coterie.actions.runner.jobs.job_outcome import JobOutcome
 from coterie.actions.runner.jobs.job_state import JobRuntimeState
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.untrusted_files import open_guarded
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.untrusted_files import open_guarded
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.planning.splits import Shard, explain_missing_share
 
 

@@ -8,7 +8,7 @@ from coterie.actions.runner.jobs.contexts import build_job_context, build_step_v
 from coterie.actions.runner.jobs.job_state import JobRuntimeState
 from coterie.actions.runner.output.step_records import StepOutput
 from coterie.actions.runner.steps.step_use import Stage, StepEffects, StepInstance, StepScope
-from coterie.actions.sandbox.output_reader import TimeSlicer
+from coterie.sandbox.output_reader import TimeSlicer
 from coterie_protocols.workflow.expressions import (
     CaseSensitive,
     ExpressionError,

@@ -28,10 +28,10 @@ from coterie.actions.runner.steps.environment_files import (
 )
 from coterie.actions.runner.steps.step_context import StepContext
 from coterie.actions.runner.steps.step_use import JobStepFailed, StepEffects
-from coterie.actions.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, LimitExceeded, SupervisorLost
-from coterie.actions.sandbox.output_reader import OutputListener, TimeSlicer
 from coterie.formats.generated_steps import is_generated_script
 from coterie.formats.log_lines import NO_CHECKOUT_HINT
+from coterie.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, LimitExceeded, SupervisorLost
+from coterie.sandbox.output_reader import OutputListener, TimeSlicer
 
 CommandRunner = Callable[[JobCommand, OutputListener], Awaitable[Exit]]
 

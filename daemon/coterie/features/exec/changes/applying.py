@@ -8,11 +8,11 @@ from itertools import count
 from pathlib import Path
 from zipfile import ZipFile
 
-from coterie.actions.source.data_directories import DataDirectories
-from coterie.actions.source.git.committed_files import CommittedFiles
 from coterie.features.exec.changes.change import Change, Entry, Version, find_file, name_new_member, read_version
 from coterie.features.exec.changes.target import ChangeTarget
 from coterie.features.exec.changes.transaction import Transaction
+from coterie.source.data_directories import DataDirectories
+from coterie.source.git.committed_files import CommittedFiles
 from coterie.system.directories import open_directory, require_distinct_names
 from coterie_protocols.errors import UserError
 

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zipfile import ZipFile
 
-from coterie.actions.source.git.git_command import query_git
 from coterie.features.exec.changes.change import Change, Entry, Version, name_new_member, read_change_untrusted
 from coterie.features.exec.changes.job_repository import IDENTITY, join_names
 from coterie.features.exec.changes.target import is_in_nested_repository, run_local_git
 from coterie.formats.humanize import format_count
+from coterie.source.git.git_command import query_git
 from coterie_protocols.errors import BadMessage, UserError
 
 BASE_MEMBER: Final = "base.json"

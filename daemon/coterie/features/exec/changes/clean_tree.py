@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import NamedTuple, Self
 
-from coterie.actions.sandbox.removal import remove_path
+from coterie.sandbox.removal import remove_path
 
 
 class _Stamp(NamedTuple):

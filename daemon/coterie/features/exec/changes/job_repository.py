@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coterie.actions.source.git.git_command import GitFailed, run_git
+from coterie.source.git.git_command import GitFailed, run_git
 from coterie_protocols.errors import UserError
 
 REPOSITORY_DIR: Final = ".coterie-repository"

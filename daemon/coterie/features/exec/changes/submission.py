@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zipfile import ZipInfo
 
-from coterie.actions.source.git.git_command import query_git
 from coterie.features.exec.artifact_parts import create_in_parts
 from coterie.features.exec.changes.branches import BASE_MEMBER, Base
 from coterie.features.exec.changes.change import Change, Entry, find_file, is_reserved, read_version, write_change
@@ -23,6 +22,7 @@ from coterie.features.exec.invocation import BASE_ARTIFACT
 from coterie.features.exec.tree import append_to_source
 from coterie.features.exec.uploads import Uploads
 from coterie.formats.humanize import format_binary_size
+from coterie.source.git.git_command import query_git
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 

@@ -5,9 +5,9 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from coterie.actions.source.git.git_command import GitFailed, find_source_root, query_git, run_git
-from coterie.actions.source.home_directories import contains_home
 from coterie.features.exec.changes.job_repository import GIT_S_MAX
+from coterie.source.git.git_command import GitFailed, find_source_root, query_git, run_git
+from coterie.source.home_directories import contains_home
 from coterie_protocols.errors import UserError
 
 _SETTINGS: Final = (

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zipfile import ZipFile
 
-from coterie.actions.sandbox.removal import remove_path
 from coterie.features.exec.changes.change import (
     Change,
     Entry,
@@ -25,6 +24,7 @@ from coterie.features.exec.changes.job_repository import JobRepository
 from coterie.features.exec.invocation import CHANGE_FILE, Invocation
 from coterie.features.exec.job.left_behind import is_bookkeeping
 from coterie.formats.file_archive import FileEntry, Scan, escape_name, scan_outputs
+from coterie.sandbox.removal import remove_path
 from coterie_protocols.errors import UserError
 
 SECRET_CHARS_MIN: Final = 8

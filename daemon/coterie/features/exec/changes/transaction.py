@@ -19,7 +19,6 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
-from coterie.actions.sandbox.removal import remove_path
 from coterie.cli.render.output import print_message
 from coterie.features.exec.changes.change import (
     JOURNAL_DIR,
@@ -31,6 +30,7 @@ from coterie.features.exec.changes.change import (
     require_safe_name,
 )
 from coterie.features.exec.records import locate_record
+from coterie.sandbox.removal import remove_path
 from coterie.system.directories import open_directory
 from coterie.system.disk import make_private_dir
 from coterie_protocols.errors import BadMessage, UserError

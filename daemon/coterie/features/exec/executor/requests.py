@@ -5,9 +5,9 @@ import re
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coterie.actions.sandbox.removal import remove_path
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.lists.records import find_line_problem
+from coterie.sandbox.removal import remove_path
 from coterie_protocols.errors import UserError
 
 ADDED_BYTES_MAX: Final = 16 * 1024**2

@@ -80,7 +80,7 @@ def _take_requirements(tree: Path) -> list[str]:
 
 
 def _delete_old(top: Path) -> None:
-    from coterie.actions.sandbox.untrusted_files import remove_tree  # slow to import
+    from coterie.sandbox.untrusted_files import remove_tree  # slow to import
 
     def get_last_use(environment: Path) -> float:
         try:

@@ -12,11 +12,11 @@ from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
-from coterie.actions.sandbox.processes.process_table import is_group_alive, try_signal
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.capture import Capture
 from coterie.features.exec.job.error_lines import ErrorLines, write_log
 from coterie.features.exec.job.running_command import LINGER_S, Copy, RunningCommand
+from coterie.sandbox.processes.process_table import is_group_alive, try_signal
 from coterie_protocols.errors import UserError
 
 TIMED_OUT: Final = 124

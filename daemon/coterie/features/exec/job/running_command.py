@@ -7,9 +7,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from coterie.actions.sandbox.processes.process_calls import open_pidfd
-from coterie.actions.sandbox.processes.process_table import list_session, try_signal
-from coterie.actions.sandbox.processes.termination import terminate_session
+from coterie.sandbox.processes.process_calls import open_pidfd
+from coterie.sandbox.processes.process_table import list_session, try_signal
+from coterie.sandbox.processes.termination import terminate_session
 from coterie.system.pipes import count_unread
 
 CHUNK_BYTES: Final = 64 * 1024

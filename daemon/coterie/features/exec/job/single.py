@@ -63,7 +63,7 @@ class SingleCommand:
             (self._launcher.directory / name).mkdir(parents=True, exist_ok=True)
 
     def _empty_outputs(self) -> None:
-        from coterie.actions.sandbox.untrusted_files import remove_tree  # slow to import
+        from coterie.sandbox.untrusted_files import remove_tree  # slow to import
 
         for name in self._invocation.outputs:
             remove_tree(self._launcher.directory / name)

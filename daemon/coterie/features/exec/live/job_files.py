@@ -6,10 +6,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.sandbox.untrusted_files import open_guarded
-from coterie.actions.sandbox.workspace import Workspace
 from coterie.features.exec.job.capture import TRIES_DIR
 from coterie.formats.saved_output import DIRECTORY, PIPE, select_segments
+from coterie.sandbox.untrusted_files import open_guarded
+from coterie.sandbox.workspace import Workspace
 from coterie.system.directories import open_directory
 
 PIECE_BYTES_MAX: Final = 256 * 1024

@@ -11,12 +11,12 @@ from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.feature_actions import FeatureAction, RunningJob
-from coterie.actions.sandbox.workspace import Workspace
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.live.job_files import Piece, read_piece
 from coterie.features.maps.progress import receive_message
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import PeerId

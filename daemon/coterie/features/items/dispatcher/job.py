@@ -10,7 +10,6 @@ from typing import Final
 import trio
 
 from coterie.actions.runner.jobs.feature_actions import OpenNamedDirectory
-from coterie.actions.sandbox.untrusted_files import create_temporary_tree
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.features.items.dispatcher.crew import Crew
@@ -28,6 +27,7 @@ from coterie.formats.generated_steps import LANES_OUTPUT
 from coterie.formats.lists.plan import name_list, name_manifest, name_rest
 from coterie.formats.map_progress import BatchProgress
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
+from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.effects import StartTask

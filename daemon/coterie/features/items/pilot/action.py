@@ -10,13 +10,13 @@ import trio
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get_required_input
 from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.jobs.feature_actions import RunningJob
-from coterie.actions.sandbox.isolation.job_processes import CannotStart, JobCommand, LimitExceeded, SupervisorLost
-from coterie.actions.sandbox.output_reader import OutputListener
 from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
 from coterie.formats.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE
+from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, LimitExceeded, SupervisorLost
+from coterie.sandbox.output_reader import OutputListener
 from coterie_protocols.names import PILOT_ACTION
 from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.lists.jobs import find_dispatcher

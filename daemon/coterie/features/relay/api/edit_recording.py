@@ -17,7 +17,6 @@ import structlog
 import trio
 
 from coterie.actions.runner.service.http import Response
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import (
     EDIT_PENDING,
     EDIT_UNLISTED,
@@ -38,6 +37,7 @@ from coterie.forge.events.activities import (
     list_pull_request_activities,
 )
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests, list_releases
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import UserError
 
 RECORD_S_MAX: Final = 30.0

@@ -18,8 +18,6 @@ import httpx
 import trio
 
 from coterie.actions.runner.service.http import CHUNK_BYTES, HttpRequest, Response
-from coterie.actions.source.git.git_command import GitFailed
-from coterie.actions.source.git.git_view import git_view
 from coterie.features.relay.git.git_protocol import (
     FLUSH,
     TOO_MANY_UPDATES,
@@ -39,6 +37,8 @@ from coterie.features.relay.grant import RelayError
 from coterie.features.relay.ref_rules import RefRules, require_writable_ref
 from coterie.features.relay.side_effects import announce_tags, reject_emptying_push, reject_release_changes
 from coterie.features.relay.upstream import Upstream, read_body
+from coterie.source.git.git_command import GitFailed
+from coterie.source.git.git_view import git_view
 from coterie_protocols.errors import BadMessage, UserError
 
 REQUEST_BYTES_MAX: Final = 2 * 1024**3

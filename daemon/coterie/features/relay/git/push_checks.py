@@ -11,10 +11,10 @@ from typing import IO, Final
 
 import trio
 
-from coterie.actions.source.git.git_command import GitFailed, git
-from coterie.actions.source.git.git_view import git_view
 from coterie.features.relay.git.git_protocol import RefUpdate
 from coterie.features.relay.git.ref_names import BRANCH, TAG, is_valid_ref
+from coterie.source.git.git_command import GitFailed, git
+from coterie.source.git.git_view import git_view
 from coterie_protocols.dialects import WORKFLOW_DIRS
 from coterie_protocols.formats.commit_ids import is_commit_id
 

@@ -6,13 +6,13 @@ from typing import Final, NoReturn
 import structlog
 import trio
 
-from coterie.actions.source.git.changes import NULL_SHA
 from coterie.cluster.repository_records import JOB_PUSHES, build_job_push_key, record_job_push
 from coterie.features.relay.git.git_protocol import UPDATES_MAX, RefUpdate
 from coterie.features.relay.git.ref_names import BRANCH, TAG
 from coterie.features.relay.loops import LoopGuard
 from coterie.forge.events.job_pushes import OUTCOME_S_MAX
 from coterie.node.interface import Node
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.repositories import build_topic

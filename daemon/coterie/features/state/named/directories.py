@@ -8,10 +8,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Final
 
-from coterie.actions.source.data_directories import DATA_DIR_FILES
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.tree_stream import TreeDecoder, encode_tree
 from coterie.features.state.snapshots import Snapshot, StateDirectory
+from coterie.source.data_directories import DATA_DIR_FILES
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import BadMessage, UserError
 

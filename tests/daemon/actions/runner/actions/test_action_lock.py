@@ -8,8 +8,8 @@ import pytest
 
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.source.extraction import read_source_file
-from coterie.actions.source.tree import pack_for_run
+from coterie.source.extraction import read_source_file
+from coterie.source.tree import pack_for_run
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import DeniedByPolicy, Policy
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission

@@ -16,7 +16,7 @@ import pytest
 from coterie.actions.runner.built_in.action import translate_lines
 from coterie.actions.runner.built_in.container_runtime import locate_libraries
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level
 from support.checkout_harness import CheckoutHarness, run_git
 from support.container_engine import IMAGE, require_container_engine
 from support.ordinary_user import NOBODY, run_as_ordinary_user

@@ -8,9 +8,9 @@ from typing import Literal
 import pytest
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.source.history import append_history
-from coterie.actions.source.tree import pack_source
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.source.history import append_history
+from coterie.source.tree import pack_source
 from support.checkout_harness import CheckoutHarness, run_git
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 

@@ -9,7 +9,7 @@ import pytest
 from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.built_in.helper_process import call_helper
 from coterie.actions.runner.job_helpers.__main__ import RESPONSE_PREFIX
-from coterie.actions.sandbox.output_reader import OutputListener
+from coterie.sandbox.output_reader import OutputListener
 
 
 async def call_with_responses(responses: Iterable[str]) -> object:

@@ -10,7 +10,7 @@ import pytest
 
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from support.fake_forge.runner_program import install_fake_runner
 from support.fake_forge.scale_set import FakeScaleSet
 from support.fake_forge.scale_set_server import serve_fake_scale_set

@@ -13,7 +13,7 @@ from coterie.actions.runner.job_helpers.setup.version_files import parse_python_
 from coterie.actions.runner.job_helpers.setup.versions import Version, filter_versions, is_in_range, parse_version
 from coterie.actions.runner.job_helpers.tools.python import Python
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 from support.tools import report_missing_tool
 

@@ -13,8 +13,8 @@ from coterie.actions.runner import spare_preparer
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.jobs.runner_settings import filter_environment
 from coterie.actions.runner.spares import SpareKey, Spares
-from coterie.actions.sandbox import workspace
-from coterie.actions.sandbox.isolation.isolation import Level
+from coterie.sandbox import workspace
+from coterie.sandbox.isolation.isolation import Level
 from coterie_protocols.errors import UserError
 from support.container_engine import IMAGE, require_container_engine
 from support.ordinary_user import NOBODY, run_as_ordinary_user

@@ -10,8 +10,8 @@ import pytest
 from coterie.actions.runner.files.exchange import ExchangeDirectory
 from coterie.actions.runner.job_helpers.git.git_program import Git
 from coterie.actions.runner.job_helpers.git.pack_index import derive_index
-from coterie.actions.source.extraction import unpack_pack
-from coterie.actions.source.tree import pack_for_run
+from coterie.source.extraction import unpack_pack
+from coterie.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid
 from support.checkout_harness import run_git
 from support.container_engine import IMAGE, require_container_engine

@@ -13,9 +13,9 @@ from coterie.actions.runner.containers.spec import ContainerSpec
 from coterie.actions.runner.images.pulls import validate_image_name
 from coterie.actions.runner.job_helpers.buildx.options import parse_options
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.gpu_pool import GpuAccess
-from coterie.actions.sandbox.isolation.isolation import Level, ResourceLimits
-from coterie.actions.sandbox.workspace import Workspace
+from coterie.sandbox.gpu_pool import GpuAccess
+from coterie.sandbox.isolation.isolation import Level, ResourceLimits
+from coterie.sandbox.workspace import Workspace
 from coterie.system.gpus import GpuDevice
 from coterie.system.packages import format_package_command
 from coterie.system.symlinks import resolve_links

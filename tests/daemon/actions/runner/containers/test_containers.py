@@ -16,7 +16,7 @@ from coterie.actions.runner.containers.podman_limits import Limit
 from coterie.actions.runner.jobs.package_mirrors import PackageMirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.steps.step_use import JobStepFailed
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
 from coterie.system.machine import get_architecture
 from coterie_protocols.scheduling.tasks.step_records import decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult

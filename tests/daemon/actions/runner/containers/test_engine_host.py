@@ -2,7 +2,7 @@
 
 import re
 
-from coterie.actions.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
+from coterie.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
 
 
 def test_apparmor_lets_pasta_open_the_engines_network_namespaces() -> None:

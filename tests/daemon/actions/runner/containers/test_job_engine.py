@@ -17,7 +17,7 @@ from coterie.actions.runner.images.image_space import ImageSpace
 from coterie.actions.runner.images.image_stores import UNUSED_S_MAX, ImageStore, StoredImage, open_job_stores
 from coterie.actions.runner.images.images import TAG_AGE_MS_MAX, list_base_images
 from coterie.actions.runner.jobs.runner_settings import filter_environment
-from coterie.actions.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.isolation import Confinement
 from coterie.system.wall_clock import unix_ms
 from support.container_engine import IMAGE, build_image_archive, require_container_engine
 from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry

@@ -13,10 +13,10 @@ from coterie.actions.runner.job_helpers.services.__main__ import Request, parse_
 from coterie.actions.runner.job_helpers.services.installed import find_missing_package
 from coterie.actions.runner.job_helpers.services.units import expand_command, parse_unit
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation import isolation
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.sandbox.processes.masking import set_account
-from coterie.actions.sandbox.workspace import Workspace, make_workspace
+from coterie.sandbox.isolation import isolation
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.processes.masking import set_account
+from coterie.sandbox.workspace import Workspace, make_workspace
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user's overlays take a minute to prepare")

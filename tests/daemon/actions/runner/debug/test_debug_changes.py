@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.source.manifest import (
+from coterie.source.manifest import (
     DELETED,
     build_manifest,
     compare_manifests,

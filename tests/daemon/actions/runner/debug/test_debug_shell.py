@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from coterie.actions.sandbox.isolation.isolation import Level
 from coterie.client.debugging import DebugClient
 from coterie.formats.debug_protocol import (
     FRAME_BYTES_MAX,
@@ -19,6 +18,7 @@ from coterie.formats.debug_protocol import (
     SessionEnded,
     ShellOpened,
 )
+from coterie.sandbox.isolation.isolation import Level
 from coterie_protocols.errors import UserError
 from support.container_engine import IMAGE, require_container_engine
 from support.debug_harness import SECRET, debug_workflow, read_until, run_script

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from coterie.actions.runner.containers.engine import Engine
-from coterie.actions.sandbox.isolation.isolation import Level
+from coterie.sandbox.isolation.isolation import Level
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from daemon.actions.runner.containers.test_containers import TIMEOUT_S, make_harness

@@ -16,8 +16,8 @@ from coterie.actions.runner.job_helpers.as_root import (
     strip_apt_options,
 )
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.sandbox.processes.masking import HOSTED_USER
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.processes.masking import HOSTED_USER
 from support.ordinary_user import NOBODY, run_as_ordinary_user
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
@@ -163,8 +163,8 @@ SCRIPT_UNDER_SUDO = """
 import sys, trio
 from pathlib import Path
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.sandbox.isolation import rootless_overlay
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation import rootless_overlay
 from support.runner_harness import RunnerHarness
 
 rootless_overlay.DPKG_STATUS = Path("/etc/passwd")

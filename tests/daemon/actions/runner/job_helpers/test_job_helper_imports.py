@@ -19,9 +19,9 @@ def test_the_fork_server_starts_without_slow_modules() -> None:
     script = """
 import sys
 sys.path.insert(0, sys.argv[1])
-import coterie.actions.sandbox.processes.fork_server
+import coterie.sandbox.processes.fork_server
 print(*{"enum", "re", "typing"} & set(sys.modules))
-import coterie.actions.sandbox.network.network_helper
+import coterie.sandbox.network.network_helper
 print(*{"typing"} & set(sys.modules))
 """
     command = [sys.executable, "-I", "-S", "-c", script, str(Path(coterie.__path__[0]).parent)]

@@ -16,8 +16,8 @@ from coterie.actions.runner.jobs.runner_settings import RunnerSettings
 from coterie.actions.runner.reuse.job_inputs import describe_machine
 from coterie.actions.runner.runner import LocalRunner
 from coterie.actions.runner.spares import BLOB_BYTES_MIN
-from coterie.actions.source.tree import pack_for_run
 from coterie.formats.debug_protocol import Data, Exited, OpenShell, ShellOpened
+from coterie.source.tree import pack_for_run
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.scheduling.images import list_required_images

@@ -8,7 +8,7 @@ import pytest
 
 from coterie.actions.runner.job_images import store as store_module
 from coterie.actions.runner.job_images.store import JobImageStore
-from coterie.actions.sandbox.image_programs import find_image_program
+from coterie.sandbox.image_programs import find_image_program
 from coterie_protocols.errors import UserError
 from support.job_images import build_layer, file, link
 

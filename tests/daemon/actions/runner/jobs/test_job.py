@@ -8,8 +8,8 @@ import trio
 
 from coterie.actions.runner.jobs.runner_settings import JobLimits, RunnerSettings
 from coterie.actions.runner.steps import script_step
-from coterie.actions.sandbox.isolation.failure_hints import build_failure_hints
-from coterie.actions.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.failure_hints import build_failure_hints
+from coterie.sandbox.isolation.isolation import Confinement
 from coterie.system.apparmor import LAUNCHER_DIR
 from coterie_protocols.effects import LargeOutputRef, NeedResult
 from coterie_protocols.identity import PeerId

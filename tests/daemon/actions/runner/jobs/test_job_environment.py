@@ -16,8 +16,8 @@ from coterie.actions.runner.jobs.job_request import JobRequest
 from coterie.actions.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.actions.runner.runner import LocalRunner
-from coterie.actions.sandbox.isolation import rootless_overlay
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings, Level
+from coterie.sandbox.isolation import rootless_overlay
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission

@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from coterie.actions.runner.output.logs import FileLogs
-from coterie.actions.sandbox import output_reader
-from coterie.actions.sandbox.output_reader import LINE_CHARS_MAX, OutputListener, OutputReader
+from coterie.sandbox import output_reader
+from coterie.sandbox.output_reader import LINE_CHARS_MAX, OutputListener, OutputReader
 from support.runner_harness import RUN, RunnerHarness, get_wall_ms, make_single_job_workflow
 
 TIME_CHARS = len("2026-11-21T14:31:00.123Z ")

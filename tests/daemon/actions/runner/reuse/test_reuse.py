@@ -22,8 +22,8 @@ from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.actions.runner.reuse.job_inputs import find_gated_job, find_job_obstacle, find_readers
 from coterie.actions.runner.runs.workflow_instance import RunValues
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
 from coterie.cluster.runs.reuse import describe_reuse
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import fit_to_limits

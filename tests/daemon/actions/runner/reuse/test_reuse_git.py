@@ -6,8 +6,8 @@ from typing import Final
 
 import pytest
 
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.source.tree import pack_for_run
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.source.tree import pack_for_run
 from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.reuse_harness import MAIN, SETTINGS, Machine, build

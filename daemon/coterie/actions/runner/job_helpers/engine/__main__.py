@@ -28,10 +28,10 @@ from coterie.actions.runner.job_helpers.engine.entry import ENTRY_FILE, JOB_ADDR
 from coterie.actions.runner.job_helpers.engine.health_checks import check_health
 from coterie.actions.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.actions.runner.job_helpers.engine.removal_waits import RemovalWaits
-from coterie.actions.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
-from coterie.actions.sandbox.processes.image_root import use_machine_programs
-from coterie.actions.sandbox.processes.overlayfs import create_overlay
-from coterie.actions.sandbox.processes.system_calls import (
+from coterie.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
+from coterie.sandbox.processes.image_root import use_machine_programs
+from coterie.sandbox.processes.overlayfs import create_overlay
+from coterie.sandbox.processes.system_calls import (
     CLONE_NEWCGROUP,
     CLONE_NEWNS,
     MS_NODEV,
@@ -43,7 +43,7 @@ from coterie.actions.sandbox.processes.system_calls import (
     mount,
     unshare,
 )
-from coterie.actions.sandbox.processes.users import enter_engine_namespace
+from coterie.sandbox.processes.users import enter_engine_namespace
 
 _Tables = Mapping[str, Mapping[str, object]]
 _LISTENER_FD: Final = 3

@@ -19,7 +19,7 @@ from coterie.actions.runner.job_helpers.engine.build_requests import serve_build
 from coterie.actions.runner.job_helpers.engine.container_settings import correct_settings
 from coterie.actions.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.actions.runner.job_helpers.engine.removal_waits import RemovalWaits
-from coterie.actions.sandbox.network.socket_copy import CHUNK_BYTES, copy_until_eof
+from coterie.sandbox.network.socket_copy import CHUNK_BYTES, copy_until_eof
 
 _BUILD_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/build(?!\S*[?&]remote=[^& ])[? ]")
 _IMAGE_REQUEST: Final = re.compile(rb"GET ((?:/v[\d.]+)?/images/[!-~]+/json(?:\?[!-~]*)?) ")

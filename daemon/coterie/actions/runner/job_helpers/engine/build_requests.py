@@ -21,8 +21,8 @@ from urllib.parse import parse_qs
 import h11
 
 from coterie.actions.runner.job_helpers.buildx import BUILDX_COMMAND, ERROR_PREFIX
-from coterie.actions.sandbox.network.socket_copy import CHUNK_BYTES
-from coterie.actions.sandbox.processes.process_table import list_live_processes, try_signal
+from coterie.sandbox.network.socket_copy import CHUNK_BYTES
+from coterie.sandbox.processes.process_table import list_live_processes, try_signal
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
 _OPTIONS: Final = {

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.actions.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
-from coterie.actions.sandbox.processes.system_calls import CLONE_NEWCGROUP, CLONE_NEWNS, CLONE_NEWUSER, enter_namespace
+from coterie.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
+from coterie.sandbox.processes.system_calls import CLONE_NEWCGROUP, CLONE_NEWNS, CLONE_NEWUSER, enter_namespace
 
 START_S_MAX: Final = 120.0
 JOB_ADDRESS: Final = "10.0.2.2"

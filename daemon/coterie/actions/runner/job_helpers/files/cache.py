@@ -22,8 +22,8 @@ from coterie.actions.runner.job_helpers.files.tar_program import (
     list_members,
     start_extraction,
 )
-from coterie.actions.sandbox.hosted_paths import HOSTED_HOME
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.hosted_paths import HOSTED_HOME
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie_protocols.errors import UserError
 
 ARCHIVED_HOME: Final = "../home/"

@@ -44,10 +44,10 @@ from coterie.actions.runner.job_helpers.git.submitted_source import (
     update_submodules,
     write_files,
 )
-from coterie.actions.source.extraction import is_pack_only, read_history, unpack_source
-from coterie.actions.source.history import COTERIE_REFS, FILES, LIMITED, REMOTE, TAGS, HistoryFacts
-from coterie.actions.source.work_tree import parse_gitlinks
 from coterie.formats.humanize import format_count
+from coterie.source.extraction import is_pack_only, read_history, unpack_source
+from coterie.source.history import COTERIE_REFS, FILES, LIMITED, REMOTE, TAGS, HistoryFacts
+from coterie.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:

@@ -7,7 +7,7 @@ from typing import Final
 from coterie.actions.runner.job_helpers import log_line
 from coterie.actions.runner.job_helpers.git.checkout import prepare_directory
 from coterie.actions.runner.job_helpers.git.git_program import Git, read_git_version
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 
 _GIT_VERSION_MIN: Final = (2, 32)
 """Older versions ignore the environment variables that lead to the job's gateway and select the configuration."""

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers.git.git_program import Git, explain_hidden_origin, list_submodules
-from coterie.actions.source.extraction import unpack_source
-from coterie.actions.source.history import LFS_PATHSPEC
+from coterie.source.extraction import unpack_source
+from coterie.source.history import LFS_PATHSPEC
 from coterie_protocols.errors import UserError
 
 _POINTER_BYTES_MAX: Final = 1024

@@ -12,7 +12,7 @@ from typing import Final
 
 from coterie.actions.runner.job_helpers import log_line
 from coterie.actions.runner.job_helpers.git.git_program import Git, is_sha256, read_git_version
-from coterie.actions.source.history import COTERIE_REFS, UNPUSHED, HistoryFacts
+from coterie.source.history import COTERIE_REFS, UNPUSHED, HistoryFacts
 from coterie_protocols.errors import UserError
 
 _REMOTE_HELPER: Final = Path(__file__).with_name("unpushed_remote.sh")

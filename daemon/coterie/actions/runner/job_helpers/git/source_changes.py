@@ -4,8 +4,8 @@ import errno
 import os
 from pathlib import Path
 
-from coterie.actions.source.extraction import check_name, unpack_source
-from coterie.actions.source.manifest import DELETED, build_manifest, decode_manifest_untrusted, encode_manifest
+from coterie.source.extraction import check_name, unpack_source
+from coterie.source.manifest import DELETED, build_manifest, decode_manifest_untrusted, encode_manifest
 from coterie_protocols.errors import BadMessage, UserError
 
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 
 from coterie.actions.runner.job_helpers.git.git_program import Git, build_init_options, is_sha256
-from coterie.actions.source.extraction import unpack_pack
-from coterie.actions.source.history import COMMIT, FILES, MODULES, REMOTE, walk_levels
-from coterie.actions.source.work_tree import parse_gitlinks
+from coterie.source.extraction import unpack_pack
+from coterie.source.history import COMMIT, FILES, MODULES, REMOTE, walk_levels
+from coterie.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import UserError
 
 _PACK: Final = "pack-submitted"

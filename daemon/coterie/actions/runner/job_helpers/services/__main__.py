@@ -20,7 +20,7 @@ from coterie.actions.runner.job_helpers.services.installed import (
 )
 from coterie.actions.runner.job_helpers.services.processes import SEARCH_PATH, STATE_DIR, InitScript, get_log_file
 from coterie.actions.runner.job_helpers.services.units import Unit, read_unit
-from coterie.actions.sandbox.hosted_paths import DOCKER_SOCKET
+from coterie.sandbox.hosted_paths import DOCKER_SOCKET
 from coterie_protocols.errors import UserError
 
 INACTIVE: Final = 3

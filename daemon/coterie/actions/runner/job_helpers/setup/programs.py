@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
 from typing import Final
 
-from coterie.actions.sandbox.isolation.toolchains import find_toolchains
+from coterie.sandbox.isolation.toolchains import find_toolchains
 from coterie_protocols.errors import UserError
 
 QUERY_S_MAX: Final = 20.0

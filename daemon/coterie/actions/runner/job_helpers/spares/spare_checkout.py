@@ -16,7 +16,7 @@ from coterie.actions.runner.job_helpers.git.git_configuration import has_default
 from coterie.actions.runner.job_helpers.git.git_program import Git
 from coterie.actions.runner.job_helpers.git.pack_index import derive_index
 from coterie.actions.runner.job_helpers.spares.spare_files import SpareFiles, Unsuitable
-from coterie.actions.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.directories import open_directory
 
 REPOSITORY_DIR: Final = "repository"

@@ -16,9 +16,9 @@ from coterie.actions.runner.job_helpers.spares.spare_cache import WORKSPACE_DIR
 from coterie.actions.runner.job_helpers.spares.spare_checkout import REPOSITORY_DIR, list_attribute_files, set_times
 from coterie.actions.runner.job_helpers.spares.spare_files import MANIFEST
 from coterie.actions.runner.job_helpers.spares.spare_tree import TREE_DIR
-from coterie.actions.sandbox.processes.limits import measure_tree
-from coterie.actions.source.extraction import read_history, unpack_source
-from coterie.actions.source.history import COTERIE_REFS, FILES
+from coterie.sandbox.processes.limits import measure_tree
+from coterie.source.extraction import read_history, unpack_source
+from coterie.source.history import COTERIE_REFS, FILES
 from coterie_protocols.errors import BadMessage, UserError
 
 _UNMASKED_MODE: Final = re.compile(r"..[x-].-[x-].-[x-]")

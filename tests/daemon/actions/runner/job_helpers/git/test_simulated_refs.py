@@ -9,7 +9,7 @@ from threading import Thread
 
 import pytest
 
-from coterie.actions.source.git.changes import simulate_ref_event
+from coterie.source.git.changes import simulate_ref_event
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.checkout_harness import CheckoutHarness, run_git
 

@@ -10,10 +10,10 @@ import pytest
 
 from coterie.actions.runner.actions.action_sources import ActionSources
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
-from coterie.actions.sandbox.isolation.isolation import IsolationSettings
-from coterie.actions.source.extraction import read_history, unpack_pack, unpack_source
-from coterie.actions.source.history import COTERIE_REFS, FACTS_ENTRY
-from coterie.actions.source.tree import pack_for_run, pack_source
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.source.extraction import read_history, unpack_pack, unpack_source
+from coterie.source.history import COTERIE_REFS, FACTS_ENTRY
+from coterie.source.tree import pack_for_run, pack_source
 from coterie_protocols.errors import UserError
 from support.checkout_harness import CheckoutHarness, run_git
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
