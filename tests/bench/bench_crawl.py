@@ -26,8 +26,8 @@ from coterie.features.items.journal.journal import Journal
 from coterie.features.items.journal.manifest import Blob, Manifest
 from coterie.features.items.ledger.leases import Lease, Verdict
 from coterie.features.items.ledger.ledger import Ledger
-from coterie.formats.lists.plan import Item, Plan, write_items, write_plan
-from coterie.formats.lists.records import Record, Row
+from coterie.lists.plan import Item, Plan, write_items, write_plan
+from coterie.lists.records import Record, Row
 from coterie_protocols.formats.unixfs import compute_file_cid
 from support.exec_user import User
 from support.linked_sites import read_crawler_of_guide, serve_linked_sites

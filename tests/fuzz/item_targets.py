@@ -28,9 +28,9 @@ from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKill
 from coterie.features.items.pilot.reports import Reports
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor, _Connection
 from coterie.formats.file_archive import FileEntry
-from coterie.formats.lists.executor_frames import FromExecutor
-from coterie.formats.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, write_items, write_plan
-from coterie.formats.lists.records import (
+from coterie.lists.executor_frames import FromExecutor
+from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, write_items, write_plan
+from coterie.lists.records import (
     Part,
     Record,
     Row,

@@ -9,8 +9,8 @@ import trio
 
 from coterie.features.items.dispatcher.dispatcher import Dispatcher
 from coterie.features.items.journal import committer
-from coterie.formats.lists.host_names import find_host
-from coterie.formats.lists.plan import Plan
+from coterie.lists.host_names import find_host
+from coterie.lists.plan import Plan
 from simulation.faults import Crash, Partition, Pause
 from simulation.items import CLIENT, Behavior, ItemSwarm, name_workers
 from simulation.job_state import wait_until

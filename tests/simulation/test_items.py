@@ -13,7 +13,7 @@ from coterie.features.items.journal import committer
 from coterie.features.items.ledger.leases import Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.pilot.pilot import KILLED_EXIT_CODE
-from coterie.formats.lists.plan import Plan
+from coterie.lists.plan import Plan
 from simulation.faults import Crash, Partition, Pause, Restart
 from simulation.items import CLIENT, Behavior, ItemSwarm, name_workers
 from simulation.job_state import wait_until

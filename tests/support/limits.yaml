@@ -35,14 +35,14 @@ Job state:
 Distributed maps and `coterie exec`:
   coterie.engine.distributed.division:BATCHES_MAX: Batches of a map that does not run from a queue
   coterie.engine.distributed.division:PARALLEL_MAX: Items that a batch runs at the same time
-  coterie.formats.lists.plan:ITEMS_MAX: Items of `coterie exec` and `Client.map`
+  coterie.lists.plan:ITEMS_MAX: Items of `coterie exec` and `Client.map`
   coterie.features.exec.items:LIST_BYTES_MAX: Size of the list of `--each`
   coterie.features.exec.items:ITEM_BYTES_MAX: Size of one item
-  coterie.formats.lists.plan:GROUP_ITEMS_MAX: Items that share an output directory with `--batch-size`
+  coterie.lists.plan:GROUP_ITEMS_MAX: Items that share an output directory with `--batch-size`
   coterie.features.exec.lists.inputs:PACKS_MAX:
     Total size of the files of `--each-file` or `--each-chunk`, as a multiple of the setting `blob_bytes_max`
-  coterie.formats.lists.pilots:PILOTS_MAX: Machines that run a list, or slots if it has resource labels
-  coterie.formats.lists.pilots:SPARE_PILOTS: Machines or such slots that can join a list after its submission
+  coterie.lists.pilots:PILOTS_MAX: Machines that run a list, or slots if it has resource labels
+  coterie.lists.pilots:SPARE_PILOTS: Machines or such slots that can join a list after its submission
   coterie.features.items.ledger.ledger:LANES_PER_SLOT_MAX: Items that share one slot with `--jobs`
   coterie.features.items.messages:LANES_MAX: Items of a list that one machine runs at the same time
   coterie_protocols.scheduling.lists.due_pilots:BORROWERS_MAX: Lists that share the slots of one machine

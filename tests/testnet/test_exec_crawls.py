@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from coterie.formats.lists.host_names import find_host
+from coterie.lists.host_names import find_host
 from support.exec_changes import shell
 from support.exec_user import WAIT_S_MAX, User, find_run, finish
 from support.linked_sites import RETRY_AFTER_S, read_crawler_of_guide, serve_linked_sites

@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import quote_segment
-from coterie.formats.lists.reading import Cursor
+from coterie.lists.reading import Cursor
 
 FETCH_S_MAX: Final = 7200.0
 """The daemon may have to fetch a large blob before it sends anything."""

@@ -20,8 +20,8 @@ from coterie.client.run import Run
 from coterie.client.run_results import ResultReader
 from coterie.engine.queue.item_results import parse_failure
 from coterie.formats.lines import strip_control_characters
-from coterie.formats.lists.reading import ListReader, OutputReader
-from coterie.formats.lists.records import Record
+from coterie.lists.reading import ListReader, OutputReader
+from coterie.lists.records import Record
 from coterie_protocols.errors import UserError
 
 

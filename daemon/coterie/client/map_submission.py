@@ -27,7 +27,7 @@ from coterie.engine.planning.spec_document import spec_from_json
 from coterie.engine.queue.listing import build_plan, get_child, write_documents
 from coterie.engine.recording import RECORDING, WorkflowBuilder
 from coterie.engine.task_function import TaskFunction
-from coterie.formats.lists.plan import ITEMS_MAX, name_list, write_plan
+from coterie.lists.plan import ITEMS_MAX, name_list, write_plan
 from coterie_protocols.errors import UserError
 
 _TASK_OPTIONS: Final = frozenset(field.name for field in fields(TaskOptions))

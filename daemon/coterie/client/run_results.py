@@ -16,7 +16,7 @@ from coterie.client.received_values import ValueReceiver
 from coterie.engine.distributed.stored_results import RESULT_MEMBER, RETURNED_ARTIFACT, StoredMap
 from coterie.engine.functions.archives import Archives
 from coterie.engine.queue.item_results import UNFINISHED, iter_results
-from coterie.formats.lists.plan import ITEMS_MEMBER, Item, name_list
+from coterie.lists.plan import ITEMS_MEMBER, Item, name_list
 from coterie_protocols.errors import UserError
 
 

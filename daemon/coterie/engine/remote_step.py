@@ -20,11 +20,11 @@ from coterie.engine.distributed.job import JobAssignment, StepReport, read_assig
 from coterie.engine.distributed.job_engine import run_step, run_workflow
 from coterie.engine.distributed.maps import divide_items, gather_results, run_batch
 from coterie.engine.distributed.payload import WORKFLOW_JOB_ID
-from coterie.engine.distributed.runner_commands import format_workflow_command, print_line, write_outputs
 from coterie.engine.distributed.stored_results import store_result
 from coterie.engine.functions.archives import store_files
 from coterie.engine.text_cuts import CUTS
 from coterie.formats.failure_summary import CAUSE_TITLE
+from coterie.generated.runner_commands import format_workflow_command, print_line, write_outputs
 from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.errors import UserError
 

@@ -17,7 +17,6 @@ from hypothesis import strategies as st
 from coterie import File, WorkflowFailed, task, workflow
 from coterie.actions.runner.steps.environment_files import parse_key_values
 from coterie.client.requirements import read_requirements
-from coterie.engine.distributed.batch_jobs import STATE_DIR
 from coterie.engine.distributed.division import MapLimits, divide
 from coterie.engine.distributed.document import Distribution, plan_distribution
 from coterie.engine.distributed.payload import RunOptions
@@ -26,6 +25,7 @@ from coterie.engine.functions.archives import Archives, open_job_archives
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.remote_step import main
 from coterie.engine.steps.process import ProcessExecutor
+from coterie.generated.steps import STATE_DIR
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.errors import UserError
 

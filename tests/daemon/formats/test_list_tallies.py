@@ -8,8 +8,8 @@ from coterie.features.items.dispatcher.progress import describe_results
 from coterie.features.items.journal.journal import ANY_WRITER, Cursor, Journal
 from coterie.features.items.journal.manifest import Manifest
 from coterie.features.maps.progress import BoundedProgress
-from coterie.formats.lists.records import Record, Row
-from coterie.formats.lists.tallies import HISTORY_POINTS_MAX
+from coterie.lists.records import Record, Row
+from coterie.lists.tallies import HISTORY_POINTS_MAX
 from coterie_protocols.names import OUTPUT_CHARS_MAX
 
 

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.terminal_text import flatten_line, truncate_middle
 from coterie.formats.humanize import format_count, format_duration, format_names, format_rate
-from coterie.formats.lists.tallies import number_item
 from coterie.formats.map_progress import EXAMPLES_MAX, ErrorGroup, NamedItem
+from coterie.lists.tallies import number_item
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MapDocument, MapMachineDocument, RunDocument

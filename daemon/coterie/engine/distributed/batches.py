@@ -10,15 +10,15 @@ from typing import Any, Final
 
 import anyio
 
-from coterie.engine.distributed.batch_jobs import STATE_DIR
 from coterie.engine.distributed.batch_journal import BatchJournal
 from coterie.engine.distributed.division import name_batch
-from coterie.engine.distributed.runner_commands import write_outputs
 from coterie.engine.distributed.stored_results import JOURNAL_MEMBER, StoredMap, name_files, name_journal
 from coterie.engine.executor.pacing import Pacer
 from coterie.engine.functions.archives import create_artifact, store_files
-from coterie.engine.functions.runner_socket import ask_runner
 from coterie.formats.map_progress import REPORT_INTERVAL_S, BatchProgress
+from coterie.generated.runner_commands import write_outputs
+from coterie.generated.runner_socket import ask_runner
+from coterie.generated.steps import STATE_DIR
 
 MASKED_CHARS_MAX: Final = 64 * 1024
 

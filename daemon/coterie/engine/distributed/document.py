@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coterie.engine.distributed.batch_jobs import sanitize_name
 from coterie.engine.distributed.checks import Placement, check_distributable, list_caveats
 from coterie.engine.distributed.division import BATCHES_MAX, MapLimits
 from coterie.engine.distributed.job_builder import Job, JobBuilder, list_labels
@@ -21,8 +20,9 @@ from coterie.engine.planning.spec_values import InvalidSpec
 from coterie.engine.steps.factory import StepExecutorFactory
 from coterie.engine.template_checks import find_reference_problems
 from coterie.engine.templates import find_template_references
-from coterie.formats.lists.pilots import Fleet
-from coterie.formats.lists.plan import Plan
+from coterie.generated.steps import sanitize_name
+from coterie.lists.pilots import Fleet
+from coterie.lists.plan import Plan
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, ITEMS_SUFFIX, TASKS_MAX
 from coterie_protocols.resources import parse_request
 from coterie_protocols.workflow.syntax.steps import validate_id

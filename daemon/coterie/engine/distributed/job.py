@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal, cast
 
-from coterie.engine.distributed.batch_jobs import STATE_DIR
 from coterie.engine.distributed.payload import (
     BATCH_VARIABLE,
     EVENT_VARIABLE,
@@ -20,7 +19,6 @@ from coterie.engine.distributed.payload import (
     read_json,
     read_payload,
 )
-from coterie.engine.distributed.runner_commands import format_workflow_command, write_outputs
 from coterie.engine.distributed.stored_results import RESULT_MEMBER, name_files, name_journal
 from coterie.engine.executor.execution import LOST_ATTEMPTS_MAX
 from coterie.engine.executor.state import ExecutionState
@@ -31,6 +29,8 @@ from coterie.engine.functions.values import to_plain_json_bytes
 from coterie.engine.journal.port import ExecutionChange, ExecutionRecord, JournalNote, StepRow
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
 from coterie.engine.text_cuts import CUTS
+from coterie.generated.runner_commands import format_workflow_command, write_outputs
+from coterie.generated.steps import STATE_DIR
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import DISPATCH_SUFFIX, INLINE_OUTPUTS_BYTES_MAX, OUTPUT_CHARS_MAX, Status
 

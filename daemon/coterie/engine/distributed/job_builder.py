@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coterie.engine.distributed import packages
-from coterie.engine.distributed.batch_jobs import PREPARE_ENGINE, SAVE_JOURNAL, sanitize_name
 from coterie.engine.distributed.conditions import build_job_condition
 from coterie.engine.distributed.payload import (
     BATCH_VARIABLE,
@@ -28,8 +27,9 @@ from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.queue.listing import build_plan, count_lanes, get_child
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, LANES_OUTPUT, PROJECT_VARIABLE
-from coterie.formats.lists.pilots import DISPATCHER_STEP, PILOTS_MAX, Fleet, build_strategy
-from coterie.formats.lists.plan import ITEMS_MAX, Plan
+from coterie.generated.steps import PREPARE_ENGINE, SAVE_JOURNAL, sanitize_name
+from coterie.lists.pilots import DISPATCHER_STEP, PILOTS_MAX, Fleet, build_strategy
+from coterie.lists.plan import ITEMS_MAX, Plan
 from coterie_protocols.names import (
     BATCH_SUFFIX,
     COMMAND_LABEL,

@@ -13,7 +13,6 @@ from coterie.engine.distributed import packages
 from coterie.engine.distributed.division import PARALLEL_MAX
 from coterie.engine.distributed.job import JobAssignment, StepPrinter, StepReport, build_initial_rows, serialize_outputs
 from coterie.engine.distributed.payload import MACHINE_RESOURCES, NAMED_STATE_DIR, iter_nested_steps, iter_with_nested
-from coterie.engine.distributed.runner_commands import print_line
 from coterie.engine.distributed.stored_results import RETURNED_ARTIFACT, store_result
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.execution import LiveExecution
@@ -28,6 +27,7 @@ from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Services, StepExecutor
+from coterie.generated.runner_commands import print_line
 
 
 async def run_step(

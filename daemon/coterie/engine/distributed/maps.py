@@ -13,13 +13,11 @@ from coterie.engine.distributed.item_recorder import ItemRecorder
 from coterie.engine.distributed.job import ERROR_CHARS_MAX, WARNINGS_MAX, JobAssignment, StepReport
 from coterie.engine.distributed.job_engine import run_step
 from coterie.engine.distributed.payload import QueueOptions, iter_with_nested
-from coterie.engine.distributed.runner_commands import format_workflow_command, print_line
 from coterie.engine.distributed.stored_results import ItemRow, StoredMap
 from coterie.engine.executor.attempt_tracker import describe_failed_items, describe_oversized_results
 from coterie.engine.executor.execution import LiveExecution
 from coterie.engine.functions.archives import RunnerList, create_artifact
 from coterie.engine.functions.messages import encode_json_bytes
-from coterie.engine.functions.runner_socket import FIRST_RUN_VARIABLE, ask_runner
 from coterie.engine.functions.stored_values import ValueStore
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.queue.item_results import UNFINISHED, iter_results
@@ -29,8 +27,10 @@ from coterie.engine.steps.executor import Expand, Services, StepCall
 from coterie.engine.steps.map import MapConfig, MapExecutor
 from coterie.formats.generated_steps import LANES_OUTPUT
 from coterie.formats.humanize import truncate_to_line
-from coterie.formats.lists.plan import name_list, write_plan
 from coterie.formats.map_progress import BatchProgress
+from coterie.generated.runner_commands import format_workflow_command, print_line
+from coterie.generated.runner_socket import FIRST_RUN_VARIABLE, ask_runner
+from coterie.lists.plan import name_list, write_plan
 from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX
 
 

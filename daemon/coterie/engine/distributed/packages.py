@@ -18,8 +18,8 @@ from typing import Final
 
 import coterie
 import coterie_protocols
-from coterie.engine.distributed.local_requirements import describe_local_requirements
 from coterie.formats.generated_steps import NO_DEPENDENCIES, RUN_MODULE
+from coterie.generated.local_requirements import describe_local_requirements
 
 COMMAND: Final = f"{RUN_MODULE} coterie.engine.distributed.packages"
 ENVIRONMENT_DIR: Final = ".coterie-packages"

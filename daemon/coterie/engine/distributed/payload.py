@@ -18,8 +18,8 @@ from coterie.engine.model import Json, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_bytes
 from coterie.engine.templates import find_condition_references, find_template_references
 from coterie.formats.generated_steps import RUN_MODULE
-from coterie.formats.lists.pilots import Fleet
 from coterie.formats.nested_steps import iter_all_steps
+from coterie.lists.pilots import Fleet
 from coterie_protocols.errors import UserError
 
 KEY: Final = "coterie"

@@ -5,7 +5,6 @@ from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Any, Final
 
-from coterie.engine.distributed.batch_jobs import escape_expressions
 from coterie.engine.distributed.checks import Placement
 from coterie.engine.distributed.document import (
     EVENT,
@@ -15,6 +14,7 @@ from coterie.engine.distributed.document import (
 from coterie.engine.distributed.job_builder import ANY_PEER
 from coterie.engine.distributed.payload import EVENT_VARIABLE
 from coterie.engine.model import Json, WorkflowSpec
+from coterie.generated.steps import escape_expressions
 from coterie_protocols.names import DISPATCHER_LABEL, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
 

@@ -36,7 +36,7 @@ from coterie.engine.log import log
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.steps.executor import Chosen, Expand, OnLoaded, Resources, StepCall, StepExecutor
 from coterie.engine.steps.factory import StepExecutorFactory
-from coterie.formats.lists.host_names import find_host
+from coterie.lists.host_names import find_host
 from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
 CONFIGS_MAX: Final = 1024

@@ -17,10 +17,10 @@ from pathlib import Path
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
 from coterie.engine.functions.item_files import ItemFiles, parse_item_artifact
-from coterie.engine.functions.runner_socket import EXCHANGE_VARIABLE, ask_runner
 from coterie.formats.file_archive import CHUNK_BYTES
-from coterie.formats.lists.reading import Cursor, ListSource
-from coterie.formats.lists.records import Record
+from coterie.generated.runner_socket import EXCHANGE_VARIABLE, ask_runner
+from coterie.lists.reading import Cursor, ListSource
+from coterie.lists.records import Record
 from coterie_protocols.errors import UserError
 
 

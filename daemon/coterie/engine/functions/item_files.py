@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import IO, Final
 
 from coterie.formats.file_archive import FileEntry, iter_entries
-from coterie.formats.lists.reading import Cursor, ListSource, OutputReader, read_page
-from coterie.formats.lists.records import Part, Record
+from coterie.lists.reading import Cursor, ListSource, OutputReader, read_page
+from coterie.lists.records import Part, Record
 from coterie.system.directories import fold_name, require_distinct_names
 
 _ARTIFACT: Final = re.compile(r"(?P<job>.+)\.item-(?P<position>[0-9]{1,8})")

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from coterie.engine.model import Json
-from coterie.formats.lists.executor_frames import RETRY_ERROR_CHARS_MAX
+from coterie.lists.executor_frames import RETRY_ERROR_CHARS_MAX
 
 _TEXT_FIELDS: Final = ("detail", "message", "type")
 

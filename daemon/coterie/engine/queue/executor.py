@@ -17,21 +17,21 @@ import anyio
 
 from coterie.engine.distributed.job import JobAssignment, StepPrinter, read_assignment
 from coterie.engine.distributed.job_engine import run_step
-from coterie.engine.distributed.runner_commands import print_line
 from coterie.engine.executor.host import ExecutionHost
 from coterie.engine.failures import StepFailed
-from coterie.engine.functions.runner_socket import FIRST_RUN_VARIABLE, ask_runner
-from coterie.engine.queue.connection import Connection, PilotGone
 from coterie.engine.queue.item_calls import ItemCalls
 from coterie.engine.queue.lane import Lane
 from coterie.engine.queue.memory_limit import MemoryLimit
-from coterie.engine.queue.results import Results
-from coterie.engine.queue.thread_limits import limit_threads
 from coterie.engine.queue.workspaces import Workspaces
 from coterie.engine.retry import NO_RETRY
 from coterie.engine.steps.executor import Services, StepCall
 from coterie.engine.steps.map import MapConfig, MapExecutor
-from coterie.formats.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
+from coterie.generated.runner_commands import print_line
+from coterie.generated.runner_socket import FIRST_RUN_VARIABLE, ask_runner
+from coterie.lists.executor.connection import Connection, PilotGone
+from coterie.lists.executor.results import Results
+from coterie.lists.executor.thread_limits import limit_threads
+from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
 from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.errors import UserError
 

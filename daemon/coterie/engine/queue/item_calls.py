@@ -26,7 +26,7 @@ from coterie.engine.queue.workspaces import Workspaces
 from coterie.engine.steps.process import ProcessExecutor
 from coterie.engine.templates import is_fixed
 from coterie.formats.item_logs import format_label
-from coterie.formats.lists.plan import ITEMS_MAX
+from coterie.lists.plan import ITEMS_MAX
 
 
 class _LedgersPace(Pacer):

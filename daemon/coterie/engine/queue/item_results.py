@@ -7,8 +7,8 @@ from itertools import chain
 from tempfile import TemporaryFile
 from typing import Any, Final
 
-from coterie.formats.lists.reading import ListReader, ListSource, OutputReader
-from coterie.formats.lists.records import Record
+from coterie.lists.reading import ListReader, ListSource, OutputReader
+from coterie.lists.records import Record
 
 UNFINISHED: Final = "it has not finished"
 

@@ -10,19 +10,19 @@ from typing import Any, Final
 import anyio
 
 from coterie.engine.distributed.batches import mask_text
-from coterie.engine.distributed.runner_commands import print_line
 from coterie.engine.executor.clock import MS
 from coterie.engine.functions.messages import encode_json_bytes
 from coterie.engine.functions.values import to_json_or_document
-from coterie.engine.queue.connection import Connection
 from coterie.engine.queue.item_calls import FailedTry, ItemCalls, ItemTry
 from coterie.engine.queue.memory_limit import MemoryLimit
-from coterie.engine.queue.results import Results
 from coterie.formats.file_archive import Scan, scan_outputs
 from coterie.formats.item_logs import format_failure
-from coterie.formats.lists.executor_frames import GIVE_BACK_S, INLINE_BYTES_MAX, LEASE_BYTES_MAX, FromExecutor
-from coterie.formats.lists.plan import Item
-from coterie.formats.lists.records import Record, Row
+from coterie.generated.runner_commands import print_line
+from coterie.lists.executor.connection import Connection
+from coterie.lists.executor.results import Results
+from coterie.lists.executor_frames import GIVE_BACK_S, INLINE_BYTES_MAX, LEASE_BYTES_MAX, FromExecutor
+from coterie.lists.plan import Item
+from coterie.lists.records import Record, Row
 
 STDOUT_COPY_BYTES_MAX: Final = 64 * 1024
 

@@ -12,8 +12,8 @@ from coterie.engine.functions.messages import encode_json_bytes
 from coterie.engine.functions.stored_values import ValueStore
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.planning.spec_document import parse_nested_step
-from coterie.formats.lists.pilots import Fleet
-from coterie.formats.lists.plan import Item, Plan, write_items
+from coterie.lists.pilots import Fleet
+from coterie.lists.plan import Item, Plan, write_items
 
 INLINE_ITEM_BYTES_MAX: Final = 16 * 1024
 INLINE_LIST_BYTES_MAX: Final = 256 * 1024**2

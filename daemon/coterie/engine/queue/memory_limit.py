@@ -6,7 +6,7 @@ from contextlib import suppress
 
 import anyio
 
-from coterie.engine.queue.memory_watch import POLL_INTERVAL_S, MemoryWatch
+from coterie.lists.executor.memory_watch import POLL_INTERVAL_S, MemoryWatch
 
 
 class MemoryLimit:

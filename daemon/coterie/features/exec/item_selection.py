@@ -10,7 +10,7 @@ from coterie.features.exec.options import Options
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.template_checks import check_template
 from coterie.formats.humanize import truncate_to_line
-from coterie.formats.lists.host_names import find_host
+from coterie.lists.host_names import find_host
 
 
 def select_items(options: Options, files: Iterable[str], scratch: Path) -> Items:

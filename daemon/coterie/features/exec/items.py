@@ -10,8 +10,8 @@ from typing import Final, Protocol
 
 from coterie.cli.render.output import print_message
 from coterie.formats.humanize import format_binary_size
-from coterie.formats.lists.plan import ITEMS_MAX
-from coterie.formats.lists.records import ITEM_BYTES_MAX
+from coterie.lists.plan import ITEMS_MAX
+from coterie.lists.records import ITEM_BYTES_MAX
 from coterie.system.input_files import decode_text, read_input_file
 from coterie_protocols.errors import UserError
 

@@ -46,8 +46,8 @@ if TYPE_CHECKING:
     from coterie.features.exec.lists.done_file import DoneFile
     from coterie.features.exec.lists.inputs import InputPacker
     from coterie.features.exec.lists.unfinished import Unfinished
-    from coterie.formats.lists.pilots import Fleet
-    from coterie.formats.lists.plan import Plan
+    from coterie.lists.pilots import Fleet
+    from coterie.lists.plan import Plan
 
 T = TypeVar("T")
 
@@ -131,7 +131,7 @@ class Submission:
 
     @property
     def _fleet(self) -> "Fleet":
-        from coterie.formats.lists.pilots import Fleet
+        from coterie.lists.pilots import Fleet
 
         return Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._labels)))
 
@@ -193,7 +193,7 @@ class Submission:
     def _upload_list(self) -> str:
         """Return the workflow."""
         from coterie.features.exec.lists.submission import build_workflow, upload_list
-        from coterie.formats.lists.plan import Item
+        from coterie.lists.plan import Item
 
         uploads = self._uploads
         options = self._options

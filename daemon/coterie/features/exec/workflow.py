@@ -6,16 +6,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coterie.engine.distributed.batch_jobs import (
+from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, WARNINGS_OUTPUT, Invocation
+from coterie.features.exec.options import is_within
+from coterie.formats.generated_steps import PROJECT_VARIABLE, RUN_MODULE
+from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
+from coterie.generated.steps import (
     PREPARE_ENGINE,
     SAVE_INTERVAL,
     escape_expressions,
     sanitize_name,
 )
-from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, WARNINGS_OUTPUT, Invocation
-from coterie.features.exec.options import is_within
-from coterie.formats.generated_steps import PROJECT_VARIABLE, RUN_MODULE
-from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import (
     COMMAND_LABEL,

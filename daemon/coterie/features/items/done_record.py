@@ -11,8 +11,8 @@ from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 from typing import IO, Any, Final
 
-from coterie.formats.lists.plan import KEY_BYTES, Item, Plan
-from coterie.formats.lists.records import Row, find_line_problem
+from coterie.lists.plan import KEY_BYTES, Item, Plan
+from coterie.lists.records import Row, find_line_problem
 from coterie_protocols.errors import UserError
 
 HEADER: Final = b'{"format": "coterie.done/1"}\n'

@@ -8,8 +8,8 @@ from typing import IO, Final
 from zipfile import ZipFile, ZipInfo
 
 from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, build_info, deflate, iter_entries, read_range
-from coterie.formats.lists.reading import OutputReader
-from coterie.formats.lists.records import STDOUT_MEMBER, Record
+from coterie.lists.reading import OutputReader
+from coterie.lists.records import STDOUT_MEMBER, Record
 from coterie_protocols.errors import UserError
 
 FILES_MAX: Final = 200_000

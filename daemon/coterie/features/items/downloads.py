@@ -14,8 +14,8 @@ from coterie.cluster.runs.commands import is_command
 from coterie.features.items.download_archive import iter_archive
 from coterie.features.items.journal.journal import ANY_WRITER, Cursor
 from coterie.features.items.reader import ResultReader
-from coterie.formats.lists import reading
-from coterie.formats.lists.records import Record
+from coterie.lists import reading
+from coterie.lists.records import Record
 from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.names import Cid
 from coterie_protocols.scheduling.runs.run import Run

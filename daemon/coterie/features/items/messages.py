@@ -11,8 +11,8 @@ from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 
 from coterie.features.items.journal.journal import Cursor, Excerpt
 from coterie.features.items.ledger.leases import Lease, Retry, Verdict
-from coterie.formats.lists.executor_frames import RETRY_ERROR_CHARS_MAX
-from coterie.formats.lists.records import FRAME_BYTES_MAX, FRAME_HEADER
+from coterie.lists.executor_frames import RETRY_ERROR_CHARS_MAX
+from coterie.lists.records import FRAME_BYTES_MAX, FRAME_HEADER
 from coterie.node.ports.network import Unreachable
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import Cid, RunId

@@ -15,8 +15,8 @@ from coterie.features.items.journal.stored import StoredJournals, list_workers
 from coterie.features.items.live_claims import find_live_claim
 from coterie.features.items.messages import LINK_FAILURES, Page, Read
 from coterie.features.items.service import ItemsService
-from coterie.formats.lists.plan import VERSION
-from coterie.formats.lists.records import Record, encode_frame
+from coterie.lists.plan import VERSION
+from coterie.lists.records import Record, encode_frame
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError

@@ -1,4 +1,4 @@
-"""The step `coterie/engine`, which answers the requests of `coterie.engine.functions.runner_socket`."""
+"""The step `coterie/engine`, which answers the requests of `coterie.generated.runner_socket`."""
 
 import base64
 import json
@@ -19,9 +19,9 @@ from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.actions.runner.jobs.feature_actions import RunningJob, StateReader
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
-from coterie.engine.functions.runner_socket import EXCHANGE_VARIABLE, FIRST_RUN_VARIABLE, SOCKET_VARIABLE
 from coterie.features.host import ListResults
 from coterie.features.maps.progress import BoundedProgress, ProgressBoard, Report, receive_message
+from coterie.generated.runner_socket import EXCHANGE_VARIABLE, FIRST_RUN_VARIABLE, SOCKET_VARIABLE
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.names import BATCH_SUFFIX
 

@@ -11,10 +11,10 @@ from hypothesis import strategies as st
 from coterie.features.exec.executor.requests import Requests, Retry
 from coterie.features.exec.lists.done_file import DoneFile
 from coterie.features.items.done_record import HEADER, DoneRecord, compute_file_key, compute_key
-from coterie.formats.lists.host_names import find_host
-from coterie.formats.lists.order import ResultOrder
-from coterie.formats.lists.plan import ITEMS_MEMBER, Item, Plan
-from coterie.formats.lists.records import Record, Row
+from coterie.lists.host_names import find_host
+from coterie.lists.order import ResultOrder
+from coterie.lists.plan import ITEMS_MEMBER, Item, Plan
+from coterie.lists.records import Record, Row
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from support.exec_submission import Submitted

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 from zstandard import ZstdDecompressor
 
 from coterie.features.exec import command
-from coterie.formats.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, name_list, name_pack
+from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, name_list, name_pack
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import DISPATCHER_LABEL, PILOT_LABEL
 from support.exec_submission import BLOB_BYTES_MAX, FakeClient, Submitted

@@ -9,8 +9,8 @@ import pytest
 
 from coterie.features.items import download_archive
 from coterie.formats.file_archive import FileEntry
-from coterie.formats.lists.reading import OutputReader
-from coterie.formats.lists.records import Record, Row
+from coterie.lists.reading import OutputReader
+from coterie.lists.records import Record, Row
 from coterie_protocols.errors import UserError
 
 

@@ -8,8 +8,8 @@ import pytest
 from coterie.features.items.ledger.leases import Accepted, Retry, Step, Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.ledger.machines import ASIDE_S_MIN, OWN_FAILURES_MAX
-from coterie.formats.lists.plan import Plan
 from coterie.formats.retry_delays import RETRY_S_MIN
+from coterie.lists.plan import Plan
 
 
 class Desk:

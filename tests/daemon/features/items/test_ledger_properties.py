@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from coterie.features.items.ledger.hosts import LATENESS_S_MAX, Hosts
 from coterie.features.items.ledger.leases import Step, Verdict
 from coterie.features.items.ledger.ledger import Ledger
-from coterie.formats.lists.plan import Plan
+from coterie.lists.plan import Plan
 
 MACHINES = ("a", "b", "c")
 LANES = 2

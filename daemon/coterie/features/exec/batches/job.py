@@ -16,12 +16,10 @@ from typing import IO
 
 import anyio
 
-from coterie.engine.distributed.batch_jobs import STATE_DIR
 from coterie.engine.distributed.batches import Batch, open_batch, recover_lost_batches, write_progress
 from coterie.engine.distributed.division import PARALLEL_MAX, name_batch
 from coterie.engine.distributed.stored_results import ItemRow, StoredMap, name_files, name_journal
 from coterie.engine.functions.archives import open_job_archives
-from coterie.engine.functions.runner_socket import ask_runner
 from coterie.engine.model import StepSpec
 from coterie.features.exec.invocation import STDOUT_MEMBER, STEP, name_inputs
 from coterie.features.exec.job.capture import FileCapture
@@ -33,6 +31,8 @@ from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.formats.file_archive import FILES_DIR
 from coterie.formats.map_progress import BatchProgress
 from coterie.formats.retry_delays import compute_retry_delay
+from coterie.generated.runner_socket import ask_runner
+from coterie.generated.steps import STATE_DIR
 from coterie_protocols.errors import UserError
 
 

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from coterie.cli.render.output import print_message
-from coterie.engine.distributed.batch_jobs import PREPARE_ENGINE, SAVE_JOURNAL
 from coterie.engine.distributed.division import BATCHES_MAX, Division, MapLimits, divide, name_batch
 from coterie.engine.distributed.stored_results import encode_items, name_items
 from coterie.features.exec.invocation import STEP, name_inputs
@@ -12,6 +11,7 @@ from coterie.features.exec.options import Options
 from coterie.features.exec.tree import append_to_source, open_zip
 from coterie.features.exec.uploads import Uploads
 from coterie.features.exec.workflow import CHECKOUT, PROGRAM, WorkflowBuilder
+from coterie.generated.steps import PREPARE_ENGINE, SAVE_JOURNAL
 from coterie_protocols.names import BATCH_SUFFIX, ITEMS_SUFFIX
 
 SCHEDULED_ITEMS_DIR: Final = "coterie-exec-items"

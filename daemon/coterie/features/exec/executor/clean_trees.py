@@ -14,7 +14,7 @@ from coterie.features.exec.changes.clean_tree import CleanTree
 from coterie.features.exec.changes.tracker import ChangeTracker, ItemInput
 from coterie.features.exec.executor.trees import Tree, Trees, decompress, set_metadata
 from coterie.formats.file_archive import Scan
-from coterie.formats.lists.plan import InputFile
+from coterie.lists.plan import InputFile
 from coterie.sandbox.removal import remove_path
 
 

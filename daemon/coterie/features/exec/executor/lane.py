@@ -10,9 +10,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.engine.queue.connection import Connection, PilotGone
-from coterie.engine.queue.memory_watch import POLL_INTERVAL_S, MemoryWatch
-from coterie.engine.queue.results import Results
 from coterie.features.exec.executor.requests import Requests, Retry
 from coterie.features.exec.executor.trees import Tree, Trees, decompress
 from coterie.features.exec.job.capture import FileCapture
@@ -22,10 +19,13 @@ from coterie.features.exec.placeholders import Template
 from coterie.features.items.ledger.leases import Step
 from coterie.formats.file_archive import escape_name
 from coterie.formats.item_logs import format_failure, format_heading, format_label
-from coterie.formats.lists.executor_frames import GIVE_BACK_S, LEASE_BYTES_MAX, FromExecutor
-from coterie.formats.lists.plan import Item
-from coterie.formats.lists.records import Row
-from coterie.formats.lists.tallies import number_item
+from coterie.lists.executor.connection import Connection, PilotGone
+from coterie.lists.executor.memory_watch import POLL_INTERVAL_S, MemoryWatch
+from coterie.lists.executor.results import Results
+from coterie.lists.executor_frames import GIVE_BACK_S, LEASE_BYTES_MAX, FromExecutor
+from coterie.lists.plan import Item
+from coterie.lists.records import Row
+from coterie.lists.tallies import number_item
 from coterie_protocols.errors import UserError
 
 NOTED_PAUSE_S_MIN: Final = 60.0

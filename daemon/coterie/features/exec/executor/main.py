@@ -7,9 +7,6 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from coterie.engine.queue.connection import Connection, PilotGone
-from coterie.engine.queue.memory_watch import MemoryWatch
-from coterie.engine.queue.thread_limits import limit_threads
 from coterie.features.exec.executor.lane import Lane, Shared
 from coterie.features.exec.executor.trees import Trees
 from coterie.features.exec.invocation import Invocation
@@ -17,7 +14,10 @@ from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import Launcher
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
-from coterie.formats.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
+from coterie.lists.executor.connection import Connection, PilotGone
+from coterie.lists.executor.memory_watch import MemoryWatch
+from coterie.lists.executor.thread_limits import limit_threads
+from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
 from coterie_protocols.errors import UserError
 
 

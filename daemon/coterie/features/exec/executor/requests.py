@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from coterie.formats.humanize import format_binary_size
-from coterie.formats.lists.records import find_line_problem
+from coterie.lists.records import find_line_problem
 from coterie.sandbox.removal import remove_path
 from coterie_protocols.errors import UserError
 

@@ -20,7 +20,7 @@ from coterie.features.exec.executor.tripwire import Tripwire
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.left_behind import ChangeFinder
 from coterie.formats.file_archive import Scan, escape_name, scan_outputs
-from coterie.formats.lists.plan import InputFile
+from coterie.lists.plan import InputFile
 from coterie.sandbox.removal import remove_path
 from coterie_protocols.errors import format_truncated_list
 

@@ -7,10 +7,10 @@ import os
 import sys
 from pathlib import Path
 
-from coterie.engine.distributed.runner_commands import format_workflow_command, write_outputs
 from coterie.features.exec.invocation import INVOCATION_VARIABLE, SEED_ARTIFACT, Invocation
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import Launcher
+from coterie.generated.runner_commands import format_workflow_command, write_outputs
 from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.errors import UserError
 

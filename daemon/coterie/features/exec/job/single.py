@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coterie.engine.distributed.runner_commands import write_outputs
 from coterie.features.exec.invocation import WARNINGS_OUTPUT, Invocation
 from coterie.features.exec.job.capture import TRIES_DIR, FileCapture
 from coterie.features.exec.job.error_lines import write_log
@@ -18,6 +17,7 @@ from coterie.features.state.request import SOCKET_VARIABLE
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.retry_delays import compute_retry_delay
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, Marker
+from coterie.generated.runner_commands import write_outputs
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from typing import BinaryIO, Final, NamedTuple
 from coterie.features.exec.lists.tables import find_delimiter
 from coterie.features.exec.options import ChunkSize
 from coterie.formats.file_archive import CHUNK_BYTES, read_range
-from coterie.formats.lists.plan import ITEMS_MAX
+from coterie.lists.plan import ITEMS_MAX
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
 

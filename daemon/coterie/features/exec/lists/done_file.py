@@ -13,7 +13,7 @@ from coterie.cli.render.output import print_message
 from coterie.features.exec.options import Options
 from coterie.features.exec.standard_output import StandardOutput
 from coterie.features.items.done_record import DoneRecord, encode_line
-from coterie.formats.lists.records import Row
+from coterie.lists.records import Row
 from coterie_protocols.errors import UserError
 
 SCRIPT_BYTES_MAX: Final = 1024**2

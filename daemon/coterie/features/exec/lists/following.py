@@ -22,9 +22,9 @@ from coterie.features.exec.lists.writer import ResultWriter
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.outcome import DeliveryOptions, deliver_changes, format_output, report_files
 from coterie.features.exec.watching import Display, wait_until_stopped
-from coterie.formats.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, name_list, name_rest
-from coterie.formats.lists.reading import ListReader, OutputReader
-from coterie.formats.lists.records import Record, Row
+from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, name_list, name_rest
+from coterie.lists.reading import ListReader, OutputReader
+from coterie.lists.records import Record, Row
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:

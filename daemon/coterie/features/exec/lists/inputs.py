@@ -20,7 +20,7 @@ from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.exec.uploads import Uploads
 from coterie.formats.file_archive import read_range
 from coterie.formats.humanize import format_binary_size
-from coterie.formats.lists.plan import InputFile, Item, Piece, name_pack
+from coterie.lists.plan import InputFile, Item, Piece, name_pack
 from coterie_protocols.errors import UserError
 
 PACKS_MAX: Final = 290

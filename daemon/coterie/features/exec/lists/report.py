@@ -10,9 +10,9 @@ from coterie.features.exec.outcome import format_output
 from coterie.features.exec.shortened_lists import print_some
 from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import truncate_to_line
-from coterie.formats.lists.records import Row
-from coterie.formats.lists.tallies import count_failure, select_commonest
 from coterie.formats.map_progress import TEXT_CHARS_MAX, ErrorGroup, NamedItem
+from coterie.lists.records import Row
+from coterie.lists.tallies import count_failure, select_commonest
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from coterie.features.exec.tree import append_to_source
 from coterie.features.exec.uploads import Uploads
 from coterie.features.exec.workflow import CHECKOUT, JOB_MODULE, WorkflowBuilder
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
-from coterie.formats.lists.pilots import DISPATCHER_STEP, Fleet, build_strategy
-from coterie.formats.lists.plan import (
+from coterie.lists.pilots import DISPATCHER_STEP, Fleet, build_strategy
+from coterie.lists.plan import (
     ADDED_RUNS_DEFAULT,
     GROUP_ITEMS_MAX,
     SCHEDULED_ARCHIVE,

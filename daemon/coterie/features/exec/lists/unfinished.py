@@ -17,7 +17,7 @@ from coterie.features.exec.lists.done_file import DoneFile
 from coterie.features.exec.lists.input_files import InputFiles
 from coterie.features.items.done_record import STATE_FILE, DoneRecord, compute_file_key, compute_key
 from coterie.formats.humanize import format_count
-from coterie.formats.lists.plan import Item, Plan
+from coterie.lists.plan import Item, Plan
 
 T = TypeVar("T")
 

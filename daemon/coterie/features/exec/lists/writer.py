@@ -10,8 +10,8 @@ from typing import Final
 from coterie.features.exec.invocation import CHANGE_FILE
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.standard_output import StandardOutput
-from coterie.formats.lists.reading import OutputReader
-from coterie.formats.lists.records import Record, Row
+from coterie.lists.reading import OutputReader
+from coterie.lists.records import Record, Row
 
 ITEM_SCHEMA: Final = "coterie.item/1"
 

@@ -38,8 +38,8 @@ from coterie.features.items.messages import (
     Request,
     Welcome,
 )
-from coterie.formats.lists.plan import KNOWN_ITEMS_MAX, Item, Plan
-from coterie.formats.lists.records import Record, iter_records_untrusted
+from coterie.lists.plan import KNOWN_ITEMS_MAX, Item, Plan
+from coterie.lists.records import Record, iter_records_untrusted
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, TryLater

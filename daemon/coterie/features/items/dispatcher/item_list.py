@@ -17,8 +17,8 @@ from pydantic import TypeAdapter, ValidationError
 
 from coterie.features.items.done_record import compute_key
 from coterie.features.items.ledger.hosts import Hosts
-from coterie.formats.lists.host_names import find_host
-from coterie.formats.lists.plan import (
+from coterie.lists.host_names import find_host
+from coterie.lists.plan import (
     GROUP_ITEMS_MAX,
     ITEMS_MAX,
     ITEMS_MEMBER,

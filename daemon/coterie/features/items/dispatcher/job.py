@@ -24,8 +24,8 @@ from coterie.features.items.journal.manifest import Blob, Manifest
 from coterie.features.items.journal.stored import StoredJournals, list_workers
 from coterie.features.items.service import ItemsService
 from coterie.formats.generated_steps import LANES_OUTPUT
-from coterie.formats.lists.plan import name_list, name_manifest, name_rest
 from coterie.formats.map_progress import BatchProgress
+from coterie.lists.plan import name_list, name_manifest, name_rest
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie.system.disk import translate_disk_errors

@@ -7,9 +7,9 @@ from coterie.features.items.dispatcher.crew import Crew
 from coterie.features.items.dispatcher.item_list import ItemList
 from coterie.features.items.journal.manifest import Manifest
 from coterie.features.items.ledger.ledger import Ledger
-from coterie.formats.lists.plan import Item
-from coterie.formats.lists.tallies import number_item, select_commonest, shorten_text
 from coterie.formats.map_progress import Activity, BatchProgress, MachineShare, NamedItem
+from coterie.lists.plan import Item
+from coterie.lists.tallies import number_item, select_commonest, shorten_text
 
 CURRENT_ITEMS_MAX: Final = 3
 """For each pilot."""

@@ -17,7 +17,7 @@ from coterie.features.items.dispatcher.item_list import ItemList
 from coterie.features.items.done_record import STATE_FILE, DoneRecord, encode_line
 from coterie.features.items.journal.journal import Journal
 from coterie.features.items.journal.stored import StoredJournals
-from coterie.formats.lists.plan import Item, write_items, write_known_keys, write_plan
+from coterie.lists.plan import Item, write_items, write_known_keys, write_plan
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN, Cid, RunId
 from coterie_protocols.scheduling.runs.run import Run

@@ -2,7 +2,7 @@
 
 from coterie.features.items.journal.manifest import Manifest
 from coterie.formats.humanize import format_count
-from coterie.formats.lists.plan import Plan
+from coterie.lists.plan import Plan
 
 
 def explain_failure(plan: Plan, manifest: Manifest) -> str:

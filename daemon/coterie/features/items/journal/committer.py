@@ -16,7 +16,7 @@ from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.features.items.journal.journal import Journal
 from coterie.features.items.journal.manifest import Blob
 from coterie.features.items.journal.segments import write_segment
-from coterie.formats.lists.records import Record
+from coterie.lists.records import Record
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.effects import StartTask
 

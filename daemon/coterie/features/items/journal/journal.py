@@ -22,9 +22,9 @@ from coterie.features.items.journal.manifest import (
     iter_spans,
     merge_spans,
 )
-from coterie.formats.lists.records import Record, Row
-from coterie.formats.lists.tallies import count_by_machine, count_failure, extend_history, number_item, shorten_text
 from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedItem, NamedItem
+from coterie.lists.records import Record, Row
+from coterie.lists.tallies import count_by_machine, count_failure, extend_history, number_item, shorten_text
 from coterie_protocols.names import Cid
 
 NOTICES_MAX: Final = 100

@@ -11,9 +11,9 @@ from zipfile import BadZipFile, ZipFile, ZipInfo
 from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.cluster.repair.local_files import BlobCid
-from coterie.formats.lists.plan import KNOWN_ITEMS_MAX
-from coterie.formats.lists.records import Row
 from coterie.formats.map_progress import ErrorGroup, FailedItem, MachineShare
+from coterie.lists.plan import KNOWN_ITEMS_MAX
+from coterie.lists.records import Row
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 

@@ -14,7 +14,7 @@ from typing import IO, Final
 from zipfile import BadZipFile, ZipFile, ZipInfo
 
 from coterie.formats.file_archive import add_entry, add_member, escape_name, iter_entries
-from coterie.formats.lists.records import (
+from coterie.lists.records import (
     FAILED_STDOUT_MEMBER,
     STDOUT_MEMBER,
     Record,

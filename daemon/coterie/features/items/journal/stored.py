@@ -10,8 +10,8 @@ from coterie.cluster.repair.run_blobs import RunBlobs
 from coterie.features.items.journal.journal import Journal
 from coterie.features.items.journal.manifest import Segment, decode_manifest_untrusted, read_manifest_untrusted
 from coterie.features.items.journal.segments import read_rows_untrusted
-from coterie.formats.lists.plan import name_manifest
-from coterie.formats.lists.records import Row, iter_records_untrusted
+from coterie.lists.plan import name_manifest
+from coterie.lists.records import Row, iter_records_untrusted
 from coterie.node.interface import Node
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.errors import BadMessage

@@ -26,9 +26,9 @@ from coterie.features.items.ledger.hosts import LATENESS_S_MAX, Hosts
 from coterie.features.items.ledger.leases import Accepted, Lease, Retry, Step, Try, Verdict
 from coterie.features.items.ledger.machines import Failure, Machines
 from coterie.features.items.ledger.pilot_state import LEASE_ITEMS_MAX, HeldLease, PilotState
-from coterie.formats.lists.host_names import find_host
-from coterie.formats.lists.plan import Plan
 from coterie.formats.retry_delays import compute_retry_delay
+from coterie.lists.host_names import find_host
+from coterie.lists.plan import Plan
 
 LANES_PER_SLOT_MAX: Final = 128
 WAITING_LANES_PER_SLOT: Final = 8

@@ -14,7 +14,7 @@ from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
-from coterie.formats.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE
+from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE
 from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, LimitExceeded, SupervisorLost
 from coterie.sandbox.output_reader import OutputListener
 from coterie_protocols.names import PILOT_ACTION

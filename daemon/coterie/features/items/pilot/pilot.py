@@ -30,8 +30,8 @@ from coterie.features.items.pilot.executor import CannotStartItems, Executor, Ex
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.pilot.slots import LentSlots, Permit, SlotPool, Tenant
 from coterie.features.items.service import ItemsService
-from coterie.formats.lists.plan import Item
-from coterie.formats.lists.records import Record, Row
+from coterie.lists.plan import Item
+from coterie.lists.records import Record, Row
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Saved

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from coterie.features.items.ledger.leases import Lease, Retry, Step, Verdict
 from coterie.features.items.messages import Notice, Outbox, Report, Request
-from coterie.formats.lists.records import Record
+from coterie.lists.records import Record
 
 
 @dataclass(slots=True)

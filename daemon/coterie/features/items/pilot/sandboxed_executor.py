@@ -17,9 +17,9 @@ from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notic
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, NeedsSerialPilot
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.formats.file_archive import CHUNK_BYTES
-from coterie.formats.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, ToExecutor
-from coterie.formats.lists.plan import Item, Piece, name_pack
-from coterie.formats.lists.records import (
+from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, ToExecutor
+from coterie.lists.plan import Item, Piece, name_pack
+from coterie.lists.records import (
     Part,
     Record,
     Row,

@@ -7,7 +7,6 @@ from tempfile import TemporaryFile
 from typing import Final
 from zipfile import ZipFile, ZipInfo
 
-from coterie.engine.queue.connection import Connection
 from coterie.formats.file_archive import (
     CHUNK_BYTES,
     PartWriter,
@@ -17,8 +16,9 @@ from coterie.formats.file_archive import (
     add_member,
     describe_unreturned,
 )
-from coterie.formats.lists.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, FromExecutor
-from coterie.formats.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, Record, Row
+from coterie.lists.executor.connection import Connection
+from coterie.lists.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, FromExecutor
+from coterie.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, Record, Row
 
 PROBLEMS_SHOWN_MAX: Final = 3
 

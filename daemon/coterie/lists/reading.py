@@ -7,9 +7,9 @@ from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple, Protocol
 from zipfile import ZipFile
 
-from coterie.formats.lists.order import ResultOrder
-from coterie.formats.lists.plan import VERSION
-from coterie.formats.lists.records import Part, Record, decode_record_untrusted, iter_frames_untrusted
+from coterie.lists.order import ResultOrder
+from coterie.lists.plan import VERSION
+from coterie.lists.records import Part, Record, decode_record_untrusted, iter_frames_untrusted
 from coterie_protocols.errors import UserError
 
 _CHUNK_BYTES: Final = 3 * 256 * 1024

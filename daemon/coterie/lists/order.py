@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import IO, Final
 
-from coterie.formats.lists.records import FRAME_HEADER, Record, iter_records_untrusted
+from coterie.lists.records import FRAME_HEADER, Record, iter_records_untrusted
 
 MEMORY_BYTES_MAX: Final = 8 * 1024**2
 """Further results that have overtaken an earlier item wait in a file."""

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coterie.formats.lists.plan import Plan
+from coterie.lists.plan import Plan
 
 SPARE_PILOTS: Final = 16
 """For machines that join, or that have been offline."""

@@ -5,8 +5,8 @@ import socket
 from pathlib import Path
 from typing import Any
 
-from coterie.formats.lists.executor_frames import FromExecutor
-from coterie.formats.lists.records import FRAME_HEADER, encode_frame
+from coterie.lists.executor_frames import FromExecutor
+from coterie.lists.records import FRAME_HEADER, encode_frame
 from coterie.system.locations import shorten_socket_path
 
 

@@ -5,7 +5,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from coterie.formats.lists.records import Row
 from coterie.formats.map_progress import (
     EXAMPLES_MAX,
     FAILURES_MAX,
@@ -15,6 +14,7 @@ from coterie.formats.map_progress import (
     MachineShare,
     NamedItem,
 )
+from coterie.lists.records import Row
 
 QUOTED_CHARS_MIN: Final = 8
 """A shorter item can occur in its error by chance, so it counts only as a whole word."""
