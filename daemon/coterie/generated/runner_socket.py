@@ -33,3 +33,8 @@ def ask_runner(action: str, **arguments: Any) -> Any:
     if "error" in answer:
         raise UserError(answer["error"])
     return answer["value"]
+
+
+def choose_exchange_path() -> Path:
+    """Return a new path from which the runner can store an artifact."""
+    return Path(os.environ[EXCHANGE_VARIABLE], f"results-{os.urandom(16).hex()}")

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.engine.distributed.packages import compute_key
+from coterie.generated.packages import compute_key
 
 MODULE, WHEEL = "lib/src/module.py", "wheels/a-1-py3-none-any.whl"
 FILES = {

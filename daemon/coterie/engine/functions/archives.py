@@ -18,7 +18,7 @@ from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
 from coterie.engine.functions.item_files import ItemFiles, parse_item_artifact
 from coterie.formats.file_archive import CHUNK_BYTES
-from coterie.generated.runner_socket import EXCHANGE_VARIABLE, ask_runner
+from coterie.generated.runner_socket import ask_runner, choose_exchange_path
 from coterie.lists.reading import Cursor, ListSource
 from coterie.lists.records import Record
 from coterie_protocols.errors import UserError
@@ -112,11 +112,6 @@ def open_job_archives(temporary: Path) -> Archives:
     """Return the artifacts of this job's run. Each process extracts its own copies."""
     directory = temporary / f"files-{secrets.token_hex(8)}"
     return Archives(lambda name: Path(ask_runner("fetch", name=name)), directory, RunnerList)
-
-
-def choose_exchange_path() -> Path:
-    """Return a new path from which the runner can store an artifact."""
-    return Path(os.environ[EXCHANGE_VARIABLE], f"results-{secrets.token_hex(16)}")
 
 
 @contextmanager

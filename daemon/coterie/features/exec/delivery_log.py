@@ -6,8 +6,8 @@ killed, the next one therefore recognizes the file as delivered, and not as a lo
 
 import os
 import sqlite3
-from collections.abc import Iterator
-from contextlib import closing
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -15,6 +15,7 @@ from coterie.features.exec.records import locate_record, read_record
 from coterie.formats.file_archive import FileEntry
 from coterie.system.directories import fold_name
 from coterie.system.disk import make_private_dir, translate_disk_errors
+from coterie_protocols.errors import UserError
 
 LOCK_WAIT_S_MAX: Final = 60.0
 _SUFFIX: Final = ".v1.sqlite"
@@ -161,3 +162,20 @@ def _connect(path: str, schema: str) -> sqlite3.Connection:
         database.close()
         raise
     return database
+
+
+def read_deliveries(top: Path) -> Iterator[str]:
+    """Yield the names that were delivered to commands that were given in `top`. Raise UserError."""
+    with explain_log_errors():
+        yield from list_delivered(top)
+
+
+@contextmanager
+def explain_log_errors() -> Generator[None]:
+    try:
+        yield
+    except sqlite3.Error as error:
+        hint = (
+            "check that ~/.local/state/coterie/exec and TMPDIR are writable and have space, then use `coterie output`"
+        )
+        raise UserError(f"cannot use the record of delivered files: {error}", hint) from None

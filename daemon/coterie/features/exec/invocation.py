@@ -27,6 +27,11 @@ WARNINGS_OUTPUT: Final = "warnings"
 SINGLE_ARTIFACT: Final = "command.files"
 STDOUT_MEMBER: Final = "stdout/data"
 """A batch appends the output of each item that succeeds. The item's result is its offset and its length."""
+TRIES_DIR: Final = ".coterie-tries"
+"""Has the standard output of one command without state, in a file that is named after the number of the try.
+
+It is in RUNNER_TEMP, where the daemon reads it, and hidden because that is also the command's TMPDIR.
+"""
 REQUIREMENTS_FILE: Final = ".coterie-requirements.txt"
 """In the root of the source tree. Pins with hashes would not fit in the invocation."""
 

@@ -117,9 +117,3 @@ def _require_item_sizes(items: Items) -> None:
 def require_item_count(count: int) -> None:
     if count > ITEMS_MAX:
         raise UserError(f"there are more than {ITEMS_MAX:,} items", "divide them among several runs")
-
-
-def encode_list(items: Sequence[str]) -> bytes:
-    """Return a file that `--each` reads as these items, or `--each-row` if they are rows."""
-    end = "\0" if any("\n" in item or "\r" in item for item in items) else "\n"
-    return "".join(item + end for item in items).encode(errors="surrogateescape")

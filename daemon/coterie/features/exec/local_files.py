@@ -2,25 +2,22 @@
 
 import hashlib
 import os
-import sqlite3
 import stat
-from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
 from typing import IO, Final
 from zipfile import ZipFile
 
 from coterie.features.exec.changes.received import ReceivedChanges
-from coterie.features.exec.delivery_log import Claim, Delivered, DeliveryLog, list_delivered
+from coterie.features.exec.delivery_log import Claim, Delivered, DeliveryLog, explain_log_errors
 from coterie.features.exec.invocation import CHANGE_FILE
-from coterie.features.exec.options import is_in_git, is_within
-from coterie.features.exec.output_paths import name_output
+from coterie.features.exec.options import is_in_git, is_within, name_output
 from coterie.features.exec.records import Destination
 from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
 from coterie.source.git.committed_files import CommittedFiles
 from coterie.system.directories import ignores_case, open_directory
-from coterie_protocols.errors import UserError
 
 WRITE_AHEAD_SUFFIXES: Final = ("-wal", ".wal")
 JOURNAL_SUFFIXES: Final = (*WRITE_AHEAD_SUFFIXES, "-shm", "-journal")
@@ -57,23 +54,6 @@ class DeliveryNotes:
     @property
     def failure_count(self) -> int:
         return self.problems.total + self.changed.total + self.unnamed.total
-
-
-def read_deliveries(top: Path) -> Iterator[str]:
-    """Yield the names that were delivered to commands that were given in `top`. Raise UserError."""
-    with _explain_log_errors():
-        yield from list_delivered(top)
-
-
-@contextmanager
-def _explain_log_errors() -> Generator[None]:
-    try:
-        yield
-    except sqlite3.Error as error:
-        hint = (
-            "check that ~/.local/state/coterie/exec and TMPDIR are writable and have space, then use `coterie output`"
-        )
-        raise UserError(f"cannot use the record of delivered files: {error}", hint) from None
 
 
 class LocalFiles:
@@ -167,7 +147,7 @@ class LocalFiles:
             )
             return entry.name
         try:
-            with _explain_log_errors():
+            with explain_log_errors():
                 if entry.is_directory:
                     self._create_directory(entry, self._claim_directory(path, owner))
                 else:
@@ -306,7 +286,7 @@ class LocalFiles:
             other.close()
         if self._open_log is None:
             return
-        with _explain_log_errors(), closing(self._open_log) as log:
+        with explain_log_errors(), closing(self._open_log) as log:
             for name in self._with_old_journals:
                 for journal in self._list_journals(name):
                     if log.find_claim(journal) is None:

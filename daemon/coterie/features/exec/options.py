@@ -1,5 +1,6 @@
 """The options of a new run, and the combinations that are refused."""
 
+import hashlib
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -222,3 +223,10 @@ def is_within(name: str, directories: Iterable[str]) -> bool:
 
 def is_in_git(path: Path | PurePosixPath) -> bool:
     return ".git" in map(str.lower, path.parts)
+
+
+def name_output(path: str) -> str:
+    """Return the job's name for a directory that `parse_outputs` has returned."""
+    if not os.path.isabs(path):
+        return path
+    return f"coterie-output-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"

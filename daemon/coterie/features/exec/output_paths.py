@@ -1,6 +1,5 @@
 """Gives each `--output` directory a place in the job, and leads the paths of the user's machine there."""
 
-import hashlib
 import os
 import re
 from collections.abc import Collection, Iterable, Sequence
@@ -9,18 +8,12 @@ from itertools import accumulate, chain
 from typing import Final
 
 from coterie.cli.render.output import print_message
+from coterie.features.exec.options import name_output
 from coterie.features.exec.placeholders import PATH_IN_ARGUMENT, Template, redirect
 
 RESOLVED_PATHS_MAX: Final = 4096
 _START_OF_PATH: Final = re.compile(r'(^|["=])(/|\.\.)')
 """In a line, or in a value of a row."""
-
-
-def name_output(path: str) -> str:
-    """Return the job's name for a directory that `parse_outputs` has returned."""
-    if not os.path.isabs(path):
-        return path
-    return f"coterie-output-{hashlib.sha256(os.fsencode(path)).hexdigest()[:8]}"
 
 
 def rewrite_arguments(arguments: Sequence[str], outputs: Collection[str]) -> list[str]:

@@ -30,8 +30,8 @@ from coterie.features.exec.machines import (
 )
 from coterie.features.exec.missing_files import warn_about_missing_files
 from coterie.features.exec.older_releases import check_release, list_queue_options
-from coterie.features.exec.options import Options
-from coterie.features.exec.output_paths import find_item_aliases, name_output, rewrite_arguments
+from coterie.features.exec.options import Options, name_output
+from coterie.features.exec.output_paths import find_item_aliases, rewrite_arguments
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.standard_input import upload_stdin
 from coterie.features.exec.tree import LocalTree, append_to_source

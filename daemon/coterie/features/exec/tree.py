@@ -12,7 +12,7 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from coterie.cli.render.output import print_message
-from coterie.features.exec.local_files import read_deliveries
+from coterie.features.exec.delivery_log import read_deliveries
 from coterie.features.exec.options import is_in_git, is_within
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.humanize import format_binary_size, format_count

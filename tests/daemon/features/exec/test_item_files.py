@@ -8,8 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.features.exec.items import combine_items, encode_list, read_items
+from coterie.features.exec.items import combine_items, read_items
 from coterie.features.exec.lists.chunks import Chunks
+from coterie.features.exec.lists.report import encode_list
 from coterie.features.exec.lists.rows import read_rows
 from coterie.features.exec.options import ChunkSize
 from coterie.features.exec.placeholders import ItemKind, Template

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from coterie.features.exec.job.capture import TRIES_DIR
+from coterie.features.exec.invocation import TRIES_DIR
 from coterie.features.exec.live.job_files import Piece, read_piece
 from coterie.features.exec.live.service import LiveOutputService
 from coterie.features.exec.live.shown_output import ShownOutput

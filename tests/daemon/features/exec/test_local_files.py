@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.features.exec.local_files import NOTES_KEPT_MAX, LocalFiles, read_deliveries
+from coterie.features.exec.delivery_log import read_deliveries
+from coterie.features.exec.local_files import NOTES_KEPT_MAX, LocalFiles
 from coterie.features.exec.records import Destination, locate_record, write_record
 from coterie.formats.file_archive import FileEntry
 

@@ -11,23 +11,24 @@ from pathlib import Path
 from typing import Final, NamedTuple
 from zipfile import ZipFile
 
-from coterie.features.exec.changes.change import Change, Entry, Version, name_new_member, read_change_untrusted
+from coterie.features.exec.changes.change import (
+    BASE_MEMBER,
+    Base,
+    Change,
+    Entry,
+    Version,
+    name_new_member,
+    read_change_untrusted,
+)
 from coterie.features.exec.changes.job_repository import IDENTITY, join_names
 from coterie.features.exec.changes.target import is_in_nested_repository, run_local_git
 from coterie.formats.humanize import format_count
 from coterie.source.git.git_command import query_git
 from coterie_protocols.errors import BadMessage, UserError
 
-BASE_MEMBER: Final = "base.json"
 ENTRIES_PER_COMMAND_MAX: Final = 200
 _BASE_BYTES_MAX: Final = 4096
 _COMMIT_ID: Final = re.compile(r"([0-9a-f]{40}|[0-9a-f]{64})?")
-
-
-class Base(NamedTuple):
-    head: str
-    """Empty before the first commit."""
-    time_s: int
 
 
 class Commit(NamedTuple):

@@ -21,6 +21,7 @@ TEXT_BYTES_MAX: Final = 1024**2
 INDEX_BYTES_MAX: Final = 256 * 1024**2
 JOURNAL_DIR: Final = ".coterie-apply"
 """In the project's root, while a change is being applied."""
+BASE_MEMBER: Final = "base.json"
 _INDEX_MEMBER: Final = "change.json"
 _RESERVED_NAMES: Final = frozenset({".git", "git~1", JOURNAL_DIR})
 _BLOB_ID: Final = re.compile(r"[0-9a-f]{40}")
@@ -60,6 +61,14 @@ class Change(NamedTuple):
     left_behind: Sequence[str] = ()
     """Some of the changed files that do not come back."""
     left_count: int = 0
+
+
+class Base(NamedTuple):
+    """The commit on which the branches of a run are based."""
+
+    head: str
+    """Empty before the first commit."""
+    time_s: int
 
 
 def is_reserved(name: str) -> bool:

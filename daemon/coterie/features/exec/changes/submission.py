@@ -8,8 +8,16 @@ from typing import Final, NamedTuple
 from zipfile import ZipInfo
 
 from coterie.features.exec.artifact_parts import create_in_parts
-from coterie.features.exec.changes.branches import BASE_MEMBER, Base
-from coterie.features.exec.changes.change import Change, Entry, find_file, is_reserved, read_version, write_change
+from coterie.features.exec.changes.change import (
+    BASE_MEMBER,
+    Base,
+    Change,
+    Entry,
+    find_file,
+    is_reserved,
+    read_version,
+    write_change,
+)
 from coterie.features.exec.changes.job_repository import (
     FACTS_FILE,
     PACK_FILE,

@@ -4,11 +4,6 @@ import os
 from typing import IO, Final, Protocol
 
 STOP_GRACE_S: Final = 3.0
-TRIES_DIR: Final = ".coterie-tries"
-"""Has the standard output of one command without state, in a file that is named after the number of the try.
-
-It is in RUNNER_TEMP, where the daemon reads it, and hidden because that is also the command's TMPDIR.
-"""
 
 
 class Capture(Protocol):

@@ -14,8 +14,8 @@ from contextlib import chdir, contextmanager
 from pathlib import Path
 from typing import Final
 
-from coterie.engine.distributed.packages import compute_key, install
 from coterie.features.exec.invocation import REQUIREMENTS_FILE
+from coterie.generated.packages import compute_key, install
 from coterie_protocols.errors import UserError
 
 KEPT_MAX: Final = 3

@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Final
 from zipfile import ZipFile, ZipInfo
 
-from coterie.engine.functions.archives import choose_exchange_path
 from coterie.features.exec.artifact_parts import create_in_parts, fetch_whole
 from coterie.features.exec.invocation import (
     SEED_ARTIFACT,
@@ -27,7 +26,7 @@ from coterie.formats.file_archive import (
     describe_unreturned,
     scan_outputs,
 )
-from coterie.generated.runner_socket import ask_runner
+from coterie.generated.runner_socket import ask_runner, choose_exchange_path
 from coterie_protocols.errors import UserError
 
 PROBLEMS_SHOWN_MAX: Final = 5

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coterie.features.exec.invocation import WARNINGS_OUTPUT, Invocation
-from coterie.features.exec.job.capture import TRIES_DIR, FileCapture
+from coterie.features.exec.invocation import TRIES_DIR, WARNINGS_OUTPUT, Invocation
+from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.launcher import Exit, Launcher
 from coterie.features.exec.job.left_behind import ChangeFinder

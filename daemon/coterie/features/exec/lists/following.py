@@ -16,8 +16,7 @@ from coterie.client.list_source import DaemonList
 from coterie.features.exec.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import STEP
-from coterie.features.exec.items import encode_list
-from coterie.features.exec.lists.report import FailureReport
+from coterie.features.exec.lists.report import FailureReport, encode_list
 from coterie.features.exec.lists.writer import ResultWriter
 from coterie.features.exec.local_files import LocalFiles
 from coterie.features.exec.outcome import DeliveryOptions, deliver_changes, format_output, report_files

@@ -1,7 +1,7 @@
 """Says which items of a list have failed, and what to do next."""
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.lists import format_errors, format_result
@@ -72,3 +72,9 @@ class FailureReport:
             print_success(f"{result}, which --max-failures allows")
         else:
             print_message(f"{colorize('✗', 'red', sys.stderr)} {result}" if sys.stderr.isatty() else result)
+
+
+def encode_list(items: Sequence[str]) -> bytes:
+    """Return a file that `--each` reads as these items, or `--each-row` if they are rows."""
+    end = "\0" if any("\n" in item or "\r" in item for item in items) else "\n"
+    return "".join(item + end for item in items).encode(errors="surrogateescape")

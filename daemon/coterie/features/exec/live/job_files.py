@@ -6,7 +6,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from coterie.features.exec.job.capture import TRIES_DIR
+from coterie.features.exec.invocation import TRIES_DIR
 from coterie.formats.saved_output import DIRECTORY, PIPE, select_segments
 from coterie.sandbox.untrusted_files import open_guarded
 from coterie.sandbox.workspace import Workspace
