@@ -130,7 +130,7 @@ class Services:
 
 
 class FakeExecutor:
-    """Follows the rules of `features/exec/executor/lane.py`."""
+    """Follows the rules of `features/exec/job/executor/lane.py`."""
 
     def __init__(self, world, machine, run_blobs, run):
         self._world = world

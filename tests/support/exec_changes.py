@@ -9,12 +9,12 @@ from contextlib import chdir
 from pathlib import Path
 from unittest.mock import Mock
 
-from coterie.features.exec.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.changes.target import ChangeTarget
-from coterie.features.exec.changes.tracker import ChangeTracker, ItemInput
-from coterie.features.exec.delivery import Delivery
 from coterie.features.exec.invocation import Invocation
-from coterie.features.exec.outcome import deliver_changes
+from coterie.features.exec.job.changes.tracker import ChangeTracker, ItemInput
+from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
+from coterie.features.exec.receive.delivery import Delivery
+from coterie.features.exec.receive.outcome import deliver_changes
 from coterie.source.extraction import unpack_source
 from coterie.system.wall_clock import unix_ms
 from support.exec_submission import Submitted

@@ -8,9 +8,9 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from coterie.features.exec.command import exec_command
-from coterie.features.exec.lists.done_file import DoneFile
+from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.exec.options import Options
-from coterie.features.exec.submission import Submission
+from coterie.features.exec.send.submission import Submission
 
 Machines = Sequence[tuple[str, str]]
 """The release and the state of each machine."""

@@ -36,10 +36,10 @@ Distributed maps and `coterie exec`:
   coterie.engine.distributed.division:BATCHES_MAX: Batches of a map that does not run from a queue
   coterie.engine.distributed.division:PARALLEL_MAX: Items that a batch runs at the same time
   coterie.lists.plan:ITEMS_MAX: Items of `coterie exec` and `Client.map`
-  coterie.features.exec.items:LIST_BYTES_MAX: Size of the list of `--each`
-  coterie.features.exec.items:ITEM_BYTES_MAX: Size of one item
+  coterie.features.exec.send.items:LIST_BYTES_MAX: Size of the list of `--each`
+  coterie.features.exec.send.items:ITEM_BYTES_MAX: Size of one item
   coterie.lists.plan:GROUP_ITEMS_MAX: Items that share an output directory with `--batch-size`
-  coterie.features.exec.lists.inputs:PACKS_MAX:
+  coterie.features.exec.send.lists.inputs:PACKS_MAX:
     Total size of the files of `--each-file` or `--each-chunk`, as a multiple of the setting `blob_bytes_max`
   coterie.lists.pilots:PILOTS_MAX: Machines that run a list, or slots if it has resource labels
   coterie.lists.pilots:SPARE_PILOTS: Machines or such slots that can join a list after its submission
@@ -59,7 +59,7 @@ Distributed maps and `coterie exec`:
   coterie.features.state.command_step:OUTPUTS_MAX: Output directories of a command with `--state`
   coterie.system.stop_times:STATE_GRACE_S: Time that such a command has to exit after SIGTERM
   coterie.features.exec.job.capture:STOP_GRACE_S: The same without `--state`
-  coterie.features.exec.workflow:INVOCATION_BYTES_MAX: Size of the command with its `--env` and `--setup`
+  coterie.features.exec.send.workflow:INVOCATION_BYTES_MAX: Size of the command with its `--env` and `--setup`
 
 Jobs and steps:
   coterie.sandbox.processes.split_overlays:COPIED_BYTES_MAX:

@@ -8,7 +8,7 @@ import pytest
 from coterie.app.init_and_join import init_coterie
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import RequestRejected
-from coterie.features.exec.tree import LocalTree
+from coterie.features.exec.send.tree import LocalTree
 from support.daemon_with_history import OFFLINE_SETTINGS
 from support.git_repository import WorkTree
 from support.real_daemon import DaemonProcess, kill_on_exit

@@ -1,11 +1,13 @@
 """`coterie exec`: runs a command on the coterie, once or for each item. See docs/guides/exec.md.
 
-The `command` turns its `options`, `items` and files (`tree`) into an ordinary `workflow` and its `submission`. Each job
-runs the program in `job/`, which gets the `invocation`. The command then is `watching` the run, and `delivery` writes
-its output and its `local_files`. A terminal gets one command's standard output `live`.
+The code is sorted by the process that runs it, and none of these parts imports another:
 
-A list is submitted and read by `lists/`, and its pilots run the `executor/`. `batches/` is for release 0.6.0.
-With `--apply` or `--branch`, `changes/` come back too.
+- `send/` turns the `options` and the local files into an ordinary workflow.
+- `job/` is the program that its jobs run in their sandboxes. It gets the `invocation`.
+- `receive/` follows the run, and delivers its results.
+- `install` and `live/` run in the daemon.
+
+A `session` is one use of a `command`, which sends and then receives. The other modules are what the parts share.
 """
 
 from coterie.features import Command, Feature

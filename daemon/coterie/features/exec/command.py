@@ -16,7 +16,7 @@ from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
-    from coterie.features.exec.lists.done_file import DoneFile
+    from coterie.features.exec.local.done_file import DoneFile
 
 _PATH: Final = click.Path(path_type=Path)
 _failed_option = single_option(
@@ -162,9 +162,9 @@ def exec_command(
     directory and {#} for its number. {name} and {1} stand for a column of a row, or for one of several lists. Without
     any of these, the item is the last argument. No shell reads it.
     """
+    from coterie.features.exec.local.records import Destination
     from coterie.features.exec.options import Options
-    from coterie.features.exec.outcome import DeliveryOptions
-    from coterie.features.exec.records import Destination
+    from coterie.features.exec.receive.outcome import DeliveryOptions
     from coterie.features.exec.session import Session
 
     options = Options.parse(values)
@@ -227,9 +227,9 @@ def output_command(
     command's code, or with 75 if the run has not finished. Of a list, it then delivers the items that have. With
     --json, each item gets a record with its machine, tries, time, exit code and output.
     """
+    from coterie.features.exec.local.records import Destination
     from coterie.features.exec.options import parse_outputs
-    from coterie.features.exec.outcome import DeliveryOptions
-    from coterie.features.exec.records import Destination
+    from coterie.features.exec.receive.outcome import DeliveryOptions
     from coterie.features.exec.session import Session
 
     _check_delivery(failed, unordered, is_waiting=True)
@@ -274,7 +274,7 @@ def _require_distinct(done: Path | None, failed: Path | None) -> None:
 def _open_done(path: Path | None) -> "AbstractContextManager[DoneFile | None]":
     if path is None:
         return nullcontext()
-    from coterie.features.exec.lists.done_file import DoneFile
+    from coterie.features.exec.local.done_file import DoneFile
 
     return DoneFile.open(path)
 

@@ -18,14 +18,13 @@ from coterie.cli.render.status_line import STATUS_LINE
 from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import OptionalRoute, RequestRejected
-from coterie.features.exec.history import describe_retention, read_since
-from coterie.features.exec.independence import secure_inputs
 from coterie.features.exec.invocation import STEP
-from coterie.features.exec.live.shown_output import ShownOutput
+from coterie.features.exec.local.records import Destination, read_record, write_record
 from coterie.features.exec.options import Options
-from coterie.features.exec.outcome import DeliveryOptions, conclude, format_output
-from coterie.features.exec.records import Destination, read_record, write_record
-from coterie.features.exec.watching import (
+from coterie.features.exec.receive.history import describe_retention, read_since
+from coterie.features.exec.receive.outcome import DeliveryOptions, conclude, format_output
+from coterie.features.exec.receive.shown_output import ShownOutput
+from coterie.features.exec.receive.watching import (
     STARTING,
     RunUnfinished,
     is_stopping,
@@ -33,6 +32,7 @@ from coterie.features.exec.watching import (
     wait_for_run,
     wait_until_stopped,
 )
+from coterie.features.exec.send.independence import secure_inputs
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
@@ -56,7 +56,7 @@ class Session:
     scratch: Path
 
     def start(self, options: Options) -> int:
-        from coterie.features.exec.standard_input import warn_about_unsent_input
+        from coterie.features.exec.send.standard_input import warn_about_unsent_input
 
         has_warned = warn_about_unsent_input(options)
         code = self._submit(options)
@@ -65,7 +65,7 @@ class Session:
         return code
 
     def _submit(self, options: Options) -> int:
-        from coterie.features.exec.submission import Submission
+        from coterie.features.exec.send.submission import Submission
 
         submitted_ns = unix_ms() * 1_000_000
         done = self.delivery.done
@@ -176,7 +176,7 @@ class Session:
         return conclude(self.client, run, delivery, self.scratch)
 
     def _read_list(self, run: "RunDocument", *, is_named: bool, follow: bool) -> int:
-        from coterie.features.exec.lists.following import ListDelivery
+        from coterie.features.exec.receive.lists.following import ListDelivery
 
         with ListDelivery(self.client, run["run"], self.delivery, self.scratch) as results:
             if follow:
@@ -273,7 +273,7 @@ class Session:
         if not _has_queue(run):
             wait = partial(wait_for_run, self.client, run_id, self.delivery.shown)
             return self._attend(run_id, wait, lambda run: conclude(self.client, run, self.delivery, self.scratch))
-        from coterie.features.exec.lists.following import ListDelivery
+        from coterie.features.exec.receive.lists.following import ListDelivery
 
         with ListDelivery(self.client, run_id, self.delivery, self.scratch) as results:
             return self._attend(run_id, results.follow, results.conclude)
@@ -310,8 +310,8 @@ def _hold_project(target: "ChangeTarget | None") -> AbstractContextManager[None]
     """The submitted tree must not have a part of another run's change."""
     if target is None:
         return nullcontext()
-    from coterie.features.exec.changes.submission import require_free_prefix
-    from coterie.features.exec.changes.transaction import lock_project
+    from coterie.features.exec.receive.changes.transaction import lock_project
+    from coterie.features.exec.send.repository import require_free_prefix
 
     if target.prefix:
         require_free_prefix(target)

@@ -14,9 +14,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coterie.features.exec.changes.change import read_change_untrusted
-from coterie.features.exec.changes.submission import require_free_prefix
 from coterie.features.exec.changes.target import ChangeTarget
-from coterie.features.exec.changes.transaction import lock_project
+from coterie.features.exec.receive.changes.transaction import lock_project
+from coterie.features.exec.send.repository import require_free_prefix
 from coterie_protocols.errors import BadMessage, UserError
 from support.exec_changes import ChangeRun, describe_tree, shell
 from support.exec_submission import Submitted

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.features.exec.executor.requests import Requests, Retry
-from coterie.features.exec.lists.done_file import DoneFile
+from coterie.features.exec.job.executor.requests import Requests, Retry
+from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.items.done_record import HEADER, DoneRecord, compute_file_key, compute_key
 from coterie.lists.host_names import find_host
 from coterie.lists.order import ResultOrder

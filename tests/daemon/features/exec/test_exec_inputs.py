@@ -5,9 +5,10 @@ from zipfile import ZipFile
 
 import pytest
 
-from coterie.features.exec import items, options
-from coterie.features.exec.local_files import LocalFiles
-from coterie.features.exec.records import Destination
+from coterie.features.exec import options
+from coterie.features.exec.local.records import Destination
+from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.features.exec.send import items
 from coterie_protocols.errors import UserError
 
 

@@ -11,8 +11,8 @@ import pytest
 
 from coterie.engine.distributed.batch_journal import BatchJournal
 from coterie.engine.distributed.batches import Batch
-from coterie.features.exec.batches import job as batch
 from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.job import batches as batch
 from coterie.features.exec.job import saved_capture
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.launcher import Launcher

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.features.exec.items import combine_items, read_items
-from coterie.features.exec.lists.chunks import Chunks
-from coterie.features.exec.lists.report import encode_list
-from coterie.features.exec.lists.rows import read_rows
 from coterie.features.exec.options import ChunkSize
 from coterie.features.exec.placeholders import ItemKind, Template
+from coterie.features.exec.receive.lists.report import encode_list
+from coterie.features.exec.send.items import combine_items, read_items
+from coterie.features.exec.send.lists.chunks import Chunks
+from coterie.features.exec.send.lists.rows import read_rows
 from coterie_protocols.errors import UserError
 
 ROWS = [["Ann, B.", "1"], ['two\n"lines"', "2"]]

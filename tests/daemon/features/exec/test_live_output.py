@@ -9,7 +9,7 @@ import pytest
 from coterie.features.exec.invocation import TRIES_DIR
 from coterie.features.exec.live.job_files import Piece, read_piece
 from coterie.features.exec.live.service import LiveOutputService
-from coterie.features.exec.live.shown_output import ShownOutput
+from coterie.features.exec.receive.shown_output import ShownOutput
 from coterie.formats.saved_output import DIRECTORY, PIPE
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.sync.messages import COMMAND_VERSION

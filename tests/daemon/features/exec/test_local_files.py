@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.features.exec.delivery_log import read_deliveries
-from coterie.features.exec.local_files import NOTES_KEPT_MAX, LocalFiles
-from coterie.features.exec.records import Destination, locate_record, write_record
+from coterie.features.exec.local.delivery_log import read_deliveries
+from coterie.features.exec.local.records import Destination, locate_record, write_record
+from coterie.features.exec.receive.local_files import NOTES_KEPT_MAX, LocalFiles
 from coterie.formats.file_archive import FileEntry
 
 TIME_NS = 981_158_400_000_000_000
@@ -68,7 +68,7 @@ def test_unchanged_content_gets_its_new_time_but_a_hard_link_does_not(tmp_path) 
 
 
 def test_names_that_differ_in_case_are_kept_apart_where_they_would_be_one_file(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr("coterie.features.exec.local_files.ignores_case", lambda *_: True)
+    monkeypatch.setattr("coterie.features.exec.receive.local_files.ignores_case", lambda *_: True)
     files = deliver(tmp_path, [file("out/Caf\xe9", "1")], [file("out/cafe\u0301", "2")])
     assert len(files.notes.problems) == 1
     assert read_tree(tmp_path) == {"out/Caf\xe9": "1", "out/cafe\u0301.batch-002": "2"}
@@ -98,8 +98,8 @@ def test_a_local_edit_hides_no_conflict(tmp_path) -> None:
 
 KILLED_CLIENT = """
 import io, os, sys
-from coterie.features.exec.local_files import LocalFiles
-from coterie.features.exec.records import Destination
+from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.features.exec.local.records import Destination
 from coterie.formats.file_archive import FileEntry
 
 def replace_and_die(*arguments, replace=os.replace, **keywords):

@@ -10,9 +10,9 @@ import pytest
 
 from coterie.client.calls.client import Client
 from coterie.client.request import upload_tree
-from coterie.features.exec.local_files import LocalFiles
-from coterie.features.exec.records import Destination
-from coterie.features.exec.tree import LocalTree
+from coterie.features.exec.local.records import Destination
+from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.features.exec.send.tree import LocalTree
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree

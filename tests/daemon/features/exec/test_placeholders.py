@@ -5,7 +5,7 @@ import shlex
 import pytest
 
 from coterie.features.exec.placeholders import ItemKind, Template
-from coterie.features.exec.template_checks import check_template
+from coterie.features.exec.send.template_checks import check_template
 from coterie_protocols.errors import UserError
 
 ROW = '{"name": "a/b.png", "price ($)": 1.10, "tags": [1, "é"], "none": null, "No.": "{name}"}'

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coterie.features.exec.options import name_output
-from coterie.features.exec.tree import LocalTree
+from coterie.features.exec.send.tree import LocalTree
 from coterie.formats.generated_steps import PROJECT_VARIABLE
 from coterie_protocols.errors import UserError
 from support.exec_submission import BLOB_BYTES_MAX, Submitted

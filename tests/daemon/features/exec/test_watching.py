@@ -1,6 +1,6 @@
 """What a waiting client shows of a command's log."""
 
-from coterie.features.exec.watching import Display
+from coterie.features.exec.receive.watching import Display
 from coterie.formats.generated_steps import FIRST_LINE
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 

@@ -1,6 +1,5 @@
-"""`--apply` and `--branch`: what a try has changed in the source tree comes back. See SPEC.md section 7.15.
+"""The formats of `--apply` and `--branch`, with which a try's changes come back. See SPEC.md section 7.15.
 
-The `submission` sends the repository. In the job, a `tracker` gives each try a `clean_tree` with a `job_repository`,
-and writes its `change`. After the run, the `delivery` is `applying` each in a `transaction`, or creates `branches`.
-What it cannot deliver becomes one of the `patches`.
+`send/repository.py` sends what a `job_repository` is made from. `job/changes/` writes the `change` of each try, and
+`receive/changes/` delivers it to the `target`.
 """

@@ -25,7 +25,7 @@ def _run_role(arguments: list[str]) -> int:
             extract_inputs(SEED_ARTIFACT)
             return 0
         case ["gather"]:
-            from coterie.features.exec.batches.job import gather
+            from coterie.features.exec.job.batches import gather
 
             return gather(temporary, output)
     invocation = Invocation.decode(os.environ.pop(INVOCATION_VARIABLE))
@@ -42,7 +42,7 @@ def _run_role(arguments: list[str]) -> int:
         case ["single"]:
             return _run_single(Launcher(invocation), temporary, output)
         case _:
-            from coterie.features.exec.batches.job import run_batch
+            from coterie.features.exec.job.batches import run_batch
 
             with Launcher(invocation) as launcher:
                 return run_batch(launcher, int(arguments[1]) - 1, temporary, output)
@@ -68,7 +68,7 @@ def _state_cause(text: str) -> None:
 
 def main() -> int:
     if sys.argv[1:] == ["executor"]:  # an action starts it, so it has no step outputs, and reports through its socket
-        from coterie.features.exec.executor.main import run_executor
+        from coterie.features.exec.job.executor.main import run_executor
 
         return run_executor(Invocation.decode(os.environ.pop(INVOCATION_VARIABLE)), Path(os.environ["RUNNER_TEMP"]))
     try:

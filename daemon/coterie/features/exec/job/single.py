@@ -21,8 +21,8 @@ from coterie.generated.runner_commands import write_outputs
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.features.exec.changes.clean_tree import CleanTree
-    from coterie.features.exec.changes.tracker import ChangeTracker
+    from coterie.features.exec.job.changes.clean_tree import CleanTree
+    from coterie.features.exec.job.changes.tracker import ChangeTracker
     from coterie.formats.file_archive import Scan
 
 _STOPPED: Final = Exit(1, "")
@@ -141,7 +141,7 @@ class SingleCommand:
         if not self._invocation.has_changes:
             self._launcher.set_up()
             return
-        from coterie.features.exec.changes.tracker import ChangeTracker  # slow to import
+        from coterie.features.exec.job.changes.tracker import ChangeTracker  # slow to import
 
         self._tracker = ChangeTracker(self._invocation, Path.cwd(), self._temporary / ".coterie-originals")
         self._launcher.set_up()

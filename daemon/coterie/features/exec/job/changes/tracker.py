@@ -1,0 +1,179 @@
+"""Gives each try a clean tree, and writes what the try has changed in it.
+
+The *submitted* tree is the source tree, and the *clean* one is that after the set-up. A file is part of a change if it
+differs from the clean tree. Its old version is the submitted one, because only that exists on the user's machine.
+"""
+
+import os
+import shutil
+from pathlib import Path
+from typing import Final, NamedTuple
+from zipfile import ZipFile
+
+from coterie.features.exec.changes.change import (
+    Change,
+    Entry,
+    find_file,
+    is_reserved,
+    iter_content,
+    read_version,
+    write_change,
+)
+from coterie.features.exec.changes.job_repository import JobRepository
+from coterie.features.exec.invocation import CHANGE_FILE, Invocation
+from coterie.features.exec.job.changes.clean_tree import CleanTree, Differences
+from coterie.features.exec.job.left_behind import is_bookkeeping
+from coterie.formats.file_archive import FileEntry, Scan, escape_name, scan_outputs
+from coterie.sandbox.removal import remove_path
+from coterie_protocols.errors import UserError
+
+SECRET_CHARS_MIN: Final = 8
+"""A shorter value is likely to occur by chance."""
+LEFT_BEHIND_MAX: Final = 20
+
+
+class ItemInput(NamedTuple):
+    """The file that an item names, relative to the source tree."""
+
+    name: str
+    original: Path | None = None
+    """Its content, if it has travelled separately."""
+
+
+class ChangeTracker:
+    """Create it before the set-up, in the checkout `top`. `storage` is a new directory outside that.
+
+    The constructor and the methods raise UserError or OSError.
+    """
+
+    def __init__(self, invocation: Invocation, top: Path, storage: Path) -> None:
+        self._invocation = invocation
+        self._top = top
+        self._storage = storage
+        self._repository = JobRepository(top, storage) if invocation.has_repository else None
+        self._submitted = CleanTree.copy(top, storage / "submitted").top
+        self._clean = self._submitted
+        outputs = (os.path.normpath(f"{invocation.directory}/{name}") for name in invocation.outputs)
+        self._skipped = tuple(f"{name}/" for name in (*outputs, *[".git"] * invocation.has_repository))
+        values = {name: os.environ.get(name, "").strip() for name in invocation.secrets}
+        self._secrets = {name: os.fsencode(value) for name, value in values.items() if len(value) >= SECRET_CHARS_MIN}
+
+    def finish_set_up(self) -> None:
+        if self._invocation.has_set_up:
+            self._clean = CleanTree.copy(self._top, self._storage / "clean").top
+
+    def adopt_checkout(self) -> CleanTree:
+        return CleanTree.adopt(self._top, self._clean)
+
+    def create_tree(self, top: Path) -> CleanTree:
+        return CleanTree.copy(self._clean, top)
+
+    def collect(self, tree: CleanTree, item: ItemInput | None = None) -> Scan:
+        """Return a try's output files, followed by its change. A change that cannot be returned is a problem."""
+        directory = tree.top / self._invocation.directory
+        scan = scan_outputs(directory, self._invocation.outputs)
+        try:
+            change = self._find_change(tree, item)
+            if any(change):
+                self._refuse_secrets(change, tree.top, item)
+                scan.entries.append(self._write(change, tree.top, item, directory / CHANGE_FILE))
+        except (UserError, OSError) as error:
+            scan.problems.append(escape_name(f"its change was not returned: {error}"))
+        return scan
+
+    def _write(self, change: Change, top: Path, item: ItemInput | None, path: Path) -> FileEntry:
+        draft = self._storage / f"change-{os.urandom(8).hex()}"
+        with ZipFile(draft, "x") as archive:
+            write_change(archive, change, top, [self._find_old(entry.name, item) for entry in change.entries])
+        path.parent.mkdir(parents=True, exist_ok=True)
+        remove_path(path)
+        shutil.move(draft, path)
+        return FileEntry.from_status(CHANGE_FILE, path.stat())
+
+    def _find_old(self, name: str, item: ItemInput | None) -> Path | None:
+        return _find_input(name, item) or find_file(self._submitted, name)
+
+    def _find_change(self, tree: CleanTree, item: ItemInput | None) -> Change:
+        differences = tree.compare(lambda name: f"{name}/".startswith(self._skipped))
+        names = set(differences.files)
+        if item is not None and item.original is not None:
+            names.add(item.name)
+        names = {name for name in names if not self._is_in_new_cache(tree.top, name)}
+        ignored = self._select_ignored(tree.top, names, differences, item)
+        entries: list[Entry] = []
+        left: list[str] = []
+        for name in sorted(names):
+            path = find_file(tree.top, name)
+            is_special = path is None and os.path.exists(tree.top / name) and not os.path.isdir(tree.top / name)
+            if is_reserved(name) or (name in ignored and not self._is_named_like_input(name, item)):
+                left.append(name)
+            elif entry := self._compare(name, path, item):
+                entries.append(entry._replace(is_ignored=name in ignored))
+            elif is_special:
+                left.append(name)
+        made = [name for name in differences.made_directories if name not in ignored]
+        made = [name for name in made if not is_reserved(name) and not self._is_in_new_cache(tree.top, f"{name}/")]
+        removed = [name for name in differences.removed_directories if not is_reserved(name)]
+        shown = [name for name in left if not self._find_secret_in(name)]
+        shown.sort(key=lambda name: name.count("/"))
+        return Change(entries, made, removed, shown[:LEFT_BEHIND_MAX], len(left))
+
+    def _compare(self, name: str, path: Path | None, item: ItemInput | None) -> Entry | None:
+        new = read_version(path)
+        if new == read_version(_find_input(name, item) or find_file(self._clean, name)):
+            return None
+        old = read_version(self._find_old(name, item))
+        return None if old == new else Entry(name, old, new)
+
+    def _is_in_new_cache(self, top: Path, name: str) -> bool:
+        """Every item would write its own `__pycache__`, and they would all conflict."""
+        parents = [str(parent) for parent in Path(f"{name}x").parents][:-1]
+        is_cached = any(is_bookkeeping(f"{top}/{parent}") and not is_reserved(parent) for parent in parents)
+        return is_cached and not os.path.lexists(self._submitted / name)
+
+    def _select_ignored(self, top: Path, names: set[str], differences: Differences, item: ItemInput | None) -> set[str]:
+        if self._repository is None:
+            return set()
+        new = [name for name in names if find_file(top, name) and not find_file(self._submitted, name)]
+        ignored = self._repository.select_ignored(top, [*new, *differences.made_directories])
+        return ignored | names & self._repository.ignored
+
+    def _is_named_like_input(self, name: str, item: ItemInput | None) -> bool:
+        """`gzip` replaces `a.html` by `a.html.gz`, and without that file, the change would only delete."""
+        if item is None or self._find_old(item.name, item) is None:
+            return False
+        stem = os.path.splitext(item.name)[0]
+        is_sibling = os.path.dirname(name) == os.path.dirname(item.name)
+        return name == item.name or (is_sibling and name.startswith(f"{stem}."))
+
+    def _find_secret_in(self, name: str) -> str:
+        return next((secret for secret, value in self._secrets.items() if value in os.fsencode(name)), "")
+
+    def _refuse_secrets(self, change: Change, top: Path, item: ItemInput | None) -> None:
+        """A value that the submitted files already had can stay or move."""
+        new_names = (*(entry.name for entry in change.entries if entry.old is None), *change.made_directories)
+        if secret := next(filter(None, map(self._find_secret_in, new_names)), ""):
+            raise UserError(f"it adds the secret {secret} to the name of a file")
+        for secret, value in self._secrets.items():
+            added = {entry.name: _count(value, top / entry.name) for entry in change.entries if entry.new is not None}
+            if not any(added.values()):
+                continue
+            for entry in change.entries:
+                if (old := self._find_old(entry.name, item)) is not None:
+                    added[entry.name] = added.get(entry.name, 0) - _count(value, old)
+            if sum(added.values()) > 0:
+                raise UserError(f"it adds the secret {secret} to {max(added, key=added.__getitem__)}")
+
+
+def _find_input(name: str, item: ItemInput | None) -> Path | None:
+    return item.original if item is not None and item.name == name else None
+
+
+def _count(value: bytes, path: Path) -> int:
+    count = 0
+    tail = b""
+    for chunk in iter_content(path):
+        window = tail + chunk
+        count += window.count(value)
+        tail = window[1 - len(value) :]
+    return count

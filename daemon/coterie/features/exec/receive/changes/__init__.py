@@ -1,0 +1,1 @@
+"""Applies the changes of `--apply`, and creates the branches of `--branch`."""

@@ -1,0 +1,137 @@
+"""Applies changes to the working tree, one after the other, and keeps what Git could not restore."""
+
+import hashlib
+import os
+import shutil
+from contextlib import nullcontext, suppress
+from itertools import count
+from pathlib import Path
+from zipfile import ZipFile
+
+from coterie.features.exec.changes.change import Change, Entry, Version, find_file, name_new_member, read_version
+from coterie.features.exec.changes.target import ChangeTarget
+from coterie.features.exec.receive.changes.transaction import Transaction
+from coterie.source.data_directories import DataDirectories
+from coterie.source.git.committed_files import CommittedFiles
+from coterie.system.directories import open_directory, require_distinct_names
+from coterie_protocols.errors import UserError
+
+
+class WorkingTree:
+    """Use it inside `lock_project`. `storage` is the run's directory for copies and records."""
+
+    def __init__(self, target: ChangeTarget, storage: Path) -> None:
+        self._root = Path(target.root)
+        self._submitted_ns = target.submitted_ns
+        self._data_dirs = DataDirectories(self._root)
+        self._committed = CommittedFiles()
+        self._record = storage / "applied"
+        self._applied = set(self._record.read_text().split() if self._record.exists() and not target.repeats else ())
+        self.skipped_count = 0
+        """Of the changes that earlier deliveries have applied."""
+        self.unseen: list[str] = []
+        """The ignored files that were replaced."""
+        self._storage = storage
+        self._originals = next(path for number in count(1) if not (path := storage / f"originals-{number}").exists())
+        self._owners: dict[str, int] = {}
+        """The first item that has changed each file."""
+
+    def list_originals(self) -> list[Path]:
+        """Also return those of earlier deliveries, which may have been killed before they could say so."""
+        return sorted(self._storage.glob("originals-*"))
+
+    def apply(self, archive: ZipFile, change: Change, owner: int) -> list[str]:
+        """Return the files that have changed. Raise UserError, OSError or BadMessage if nothing was applied."""
+        key = hashlib.sha256(ascii((self._root, change)).encode()).hexdigest()
+        if key in self._applied:
+            self.skipped_count += bool(change.entries)
+            return []
+        require_distinct_names(self._root, [*self._owners, *(entry.name for entry in change.entries)])
+        local = [read_version(find_file(self._root, entry.name)) for entry in change.entries]
+        updates = {
+            number: self._prepare(entry, local[number], owner)
+            for number, entry in enumerate(change.entries)
+            if not _is_new(entry, local[number])
+        }
+        if updates:
+            self._update(archive, updates)
+        self.unseen += (entry.name for number, entry in updates.items() if entry.old and not change.entries[number].old)
+        self._update_directories(change)
+        for entry in change.entries:
+            self._owners.setdefault(entry.name, owner)
+        with self._record.open("a") as record:
+            record.write(f"{key}\n")
+        return [entry.name for entry in updates.values()]
+
+    def _prepare(self, entry: Entry, local: Version | None, owner: int) -> Entry:
+        """Return the entry that leads from the local file to the new one."""
+        if self._data_dirs.contains(entry.name):
+            raise UserError(f"{entry.name} is in a daemon's data directory")
+        if entry.name in self._owners:
+            raise UserError(f"items {self._owners[entry.name]} and {owner} change {entry.name} differently")
+        if not _is_old(entry, local) and not self._is_earlier_product(entry, local):
+            problem = "has changed here since the submission" if entry.old else "exists here with other content"
+            raise UserError(f"{entry.name} {problem}")
+        new = entry.new
+        if new is not None and local is not None and not _changes_mode(entry):
+            new = new._replace(mode=local.mode)
+        return Entry(entry.name, local, new)
+
+    def _is_earlier_product(self, entry: Entry, local: Version | None) -> bool:
+        """An ignored file does not travel, so the job has not seen the one that it replaces."""
+        if not entry.is_ignored or entry.old is not None or local is None:
+            return False
+        return (self._root / entry.name).lstat().st_ctime_ns < self._submitted_ns
+
+    def _update(self, archive: ZipFile, updates: dict[int, Entry]) -> None:
+        with Transaction.begin(self._root) as transaction:
+            for number, entry in updates.items():
+                with archive.open(name_new_member(number)) if entry.new else nullcontext() as content:
+                    transaction.add(entry, content)
+            for entry in updates.values():
+                if entry.old is not None and not self._committed.contains(self._root / entry.name):
+                    self._keep_original(entry.name)
+            transaction.commit()
+
+    def _keep_original(self, name: str) -> None:
+        copy = self._originals / name
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        copy.unlink(missing_ok=True)  # from a change that was not applied
+        shutil.copy2(self._root / name, copy, follow_symlinks=False)
+
+    def _update_directories(self, change: Change) -> None:
+        """A directory stays if it has files that the job has not seen, and a file in a new one's way stays too."""
+        for name in sorted(change.removed_directories, reverse=True):
+            *parents, base = name.split("/")
+            with suppress(OSError), open_directory(self._root, parents) as parent:
+                os.rmdir(base, dir_fd=parent)
+        for name in change.made_directories:
+            with suppress(OSError), open_directory(self._root, name.split("/"), creates=True):
+                pass
+
+
+def _changes_mode(entry: Entry) -> bool:
+    return entry.old is None or entry.new is None or entry.old.mode != entry.new.mode
+
+
+def _is_same_content(first: Version | None, second: Version | None) -> bool:
+    if first is None or second is None:
+        return first is second
+    return (first.id, first.is_link) == (second.id, second.is_link)
+
+
+def _is_old(entry: Entry, local: Version | None) -> bool:
+    """A local change of the mode matters only if the change has another one."""
+    if not _is_same_content(entry.old, local):
+        return False
+    if entry.old is None or entry.new is None or local is None or not _changes_mode(entry):
+        return True
+    return local.git_mode in (entry.old.git_mode, entry.new.git_mode)
+
+
+def _is_new(entry: Entry, local: Version | None) -> bool:
+    if not _is_same_content(entry.new, local):
+        return False
+    if entry.new is None or local is None or not _changes_mode(entry):
+        return True
+    return local.mode == entry.new.mode if entry.old else local.git_mode == entry.new.git_mode

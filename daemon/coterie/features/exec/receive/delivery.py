@@ -1,0 +1,65 @@
+"""Writes the standard output and the files that a run has stored in its artifacts."""
+
+import zlib
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+from zipfile import BadZipFile, ZipFile
+
+from coterie.client.calls.client import Client
+from coterie.features.exec.artifact_parts import fetch_whole
+from coterie.features.exec.invocation import STDOUT_MEMBER
+from coterie.features.exec.local.standard_output import StandardOutput
+from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.formats.file_archive import CHUNK_BYTES
+from coterie_protocols.errors import BadMessage, UserError
+
+if TYPE_CHECKING:
+    from coterie.engine.distributed.stored_results import ItemRow
+
+
+class Failure(NamedTuple):
+    item: str
+    row: "ItemRow"
+
+
+@dataclass(frozen=True, slots=True)
+class Delivery:
+    """The methods raise UserError or OSError. Call them inside `open`."""
+
+    client: Client
+    run: str
+    artifacts: set[str]
+    files: LocalFiles
+    stdout: StandardOutput
+    scratch: Path
+
+    @contextmanager
+    def open(self) -> Generator[None]:
+        """Explain damaged archives, and finish what has been written however the block ends."""
+        try:
+            yield
+        except (BadMessage, BadZipFile, zlib.error, EOFError, KeyError, ValueError, TypeError) as error:
+            raise UserError(
+                f"the run's output is damaged: {error}", f"run it again: coterie rerun {self.run}"
+            ) from None
+        finally:
+            self.files.close()
+            self.stdout.flush()
+
+    def download(self, artifact: str) -> Path:
+        path = self.scratch / f"{artifact}.zip"
+        if not path.exists():
+            with path.open("wb") as file:
+                file.writelines(self.client.artifact(self.run, artifact))
+        return path
+
+    def unpack(self, artifact: str, owner: int, write_stdout: Callable[[bytes], object]) -> None:
+        path = fetch_whole(artifact, self.download)
+        with ZipFile(path) as archive, archive.open(STDOUT_MEMBER) as data:
+            self.files.extract(archive, owner)
+            while chunk := data.read(CHUNK_BYTES):
+                write_stdout(chunk)
+        path.unlink()

@@ -1,0 +1,1 @@
+"""Delivers the results of a list, and reports its failed items."""

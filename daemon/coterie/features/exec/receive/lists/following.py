@@ -1,0 +1,221 @@
+"""Delivers the results of a list as they are committed."""
+
+import json
+import signal
+from collections.abc import Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Any, Self
+from zipfile import ZipFile
+
+from coterie.cli.render.output import print_message, show_status
+from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
+from coterie.client.calls.client import Client
+from coterie.client.list_source import DaemonList
+from coterie.features.exec.invocation import STEP
+from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
+from coterie.features.exec.receive.delivery import Delivery
+from coterie.features.exec.receive.lists.report import FailureReport, encode_list
+from coterie.features.exec.receive.lists.writer import ResultWriter
+from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.features.exec.receive.outcome import DeliveryOptions, deliver_changes, format_output, report_files
+from coterie.features.exec.receive.watching import Display, wait_until_stopped
+from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, name_list, name_rest
+from coterie.lists.reading import ListReader, OutputReader
+from coterie.lists.records import Record, Row
+from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import MapDocument, RunDocument
+
+
+class ListDelivery:
+    """A context manager. Its methods raise UserError or OSError, and KeyboardInterrupt only between two items."""
+
+    def __init__(self, client: Client, run: str, options: DeliveryOptions, scratch: Path) -> None:
+        self._client = client
+        self._run = run
+        self._options = options
+        self._source = DaemonList(client, run, STEP)
+        self._stack = ExitStack()
+        self._stdout = options.shown.stdout
+        self._changes = ReceivedChanges(options.change_target, scratch)
+        destination = options.destination if options.writes_files else None
+        self._files = LocalFiles(destination, options.force, self._changes, find_rival=self._find_rival)
+        self._done = options.done
+        self._current_item = ""
+        self._awaiting_changes: list[tuple[Row, list[Path]]] = []
+        """The items that count as done once their changes have been delivered."""
+        self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
+        self._outputs = OutputReader(self._source, scratch)
+        self._writer = ResultWriter(self._outputs, self._files, self._stdout, as_json=options.as_json)
+        self._display = Display(client, options.shown)
+        self._failures = FailureReport(run, options.format_retry(run))
+        self._is_interrupted = False
+
+    def __enter__(self) -> Self:
+        self._stack.enter_context(self._delivery.open())
+        self._stack.enter_context(closing(self._outputs))
+        spool = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
+        self._reader = ListReader(self._source, spool, _warn, is_ordered=not self._options.is_unordered)
+        self._stack.callback(self._display.close)
+        self._added = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
+        """A line for each delivered item that has added others: the position of the first, and their texts."""
+        if self._done is not None:
+            self._done.check_output(self._stdout)
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        self._stack.__exit__(*error)
+
+    def follow(self) -> "RunDocument":
+        """Deliver results until the run has ended, and return it."""
+        follower = RunFollower(self._client, self._run)
+        while True:
+            self._write_all(self._reader.read(follows=True))
+            if self._reader.has_ended:
+                break
+            self._display.update(follower.wait_for_change(0, 0)[1])
+        version = 0
+        while True:
+            version, run = follower.wait_for_change(version, POLL_INTERVAL_S)
+            if follower.is_finished(run):
+                self._display.clear()
+                return wait_until_stopped(self._client, run)
+            show_status("waiting for the machines to finish")  # one that was lost does so when its lease expires
+
+    def deliver_rest(self) -> None:
+        """Deliver all that is committed now. If another attempt has won meanwhile, this compares its results."""
+        for records in self._reader.iter_rest():
+            self._write_all(records)
+
+    def _write_all(self, records: Iterator[Record]) -> None:
+        with self._defer_interruption():
+            for record in records:
+                self._display.clear()
+                self._write(record)
+                if record.row.error:
+                    self._failures.add(record.row, None if self._options.as_json else self._outputs.iter_stdout(record))
+                if self._is_interrupted:
+                    break
+            self._stdout.flush()
+            if self._done is not None:
+                self._done.commit(self._stdout)
+
+    def _write(self, record: Record) -> None:
+        row = record.row
+        if row.added:
+            self._added.write(json.dumps([row.added_start, row.added]).encode() + b"\n")
+        if self._done is not None and not row.key:
+            raise UserError("--done applies only to a run that was started with it", "omit it")
+        if self._done is not None and self._done.record.has_result(row, self._options.first_run):
+            return
+        self._current_item = row.item
+        failure_count = self._files.notes.failure_count
+        names = self._writer.write(record)
+        self._changes.add_result(_describe_result(row))
+        if self._done is None or self._files.notes.failure_count > failure_count:
+            return
+        self._stdout.flush()  # a kill must not find a part of the item in the buffer
+        files = [Path(self._options.destination.directory, name) for name in names]
+        if self._changes.has_change(row.number):
+            self._awaiting_changes.append((row, files))
+        else:
+            self._done.add(row, self._options.first_run, files)
+
+    def _find_rival(self, path: Path) -> str:
+        writer = self._done.record.writers.get(self._done.name_file(path), "") if self._done is not None else ""
+        return "" if writer == self._current_item else writer
+
+    def _deliver_changes(self) -> bool:
+        has_all = deliver_changes(self._changes, self._delivery)
+        if self._done is not None:
+            for row, files in self._awaiting_changes:
+                if row.number not in self._changes.undelivered:
+                    self._done.add(row, self._options.first_run, files)
+            self._done.commit(self._stdout)
+        return has_all
+
+    @contextmanager
+    def _defer_interruption(self) -> Generator[None]:
+        """Ctrl-C must not cut an item's output. A second one does, in case the reader has stopped reading."""
+
+        def note_interruption(*_: object) -> None:
+            self._is_interrupted = True
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+
+        if signal.getsignal(signal.SIGINT) is not signal.default_int_handler:
+            yield
+            return
+        signal.signal(signal.SIGINT, note_interruption)
+        try:
+            yield
+        finally:
+            signal.signal(signal.SIGINT, signal.default_int_handler)
+        if self._is_interrupted:
+            self._is_interrupted = False
+            raise KeyboardInterrupt
+
+    def conclude(self, run: "RunDocument") -> int:
+        """Deliver the rest of a run that has ended, say what has failed, and return the exit code."""
+        self.deliver_rest()
+        self._list_unsuccessful(is_complete=run["status"] == "success" and not self._failures.count)
+        has_all_files = self.report_files(run)
+        order = self._reader.order
+        unfinished = self._reader.total - (order.passed_count if order else 0)
+        if order is None or not order.replaced:
+            has_all_files &= self._deliver_changes()
+        self._failures.print_details(run)
+        self._reader.require_unchanged(f"discard this output, and read it again: {format_output(self._run)}")
+        if run["status"] == "success" and (unfinished or order is None):
+            raise UserError("the run's output is incomplete", f"run it again: coterie rerun {self._run}")
+        is_success = run["status"] == "success" and has_all_files
+        if is_success:
+            self._stdout.raise_if_closed()
+        self._failures.print_conclusion(run, self._count_items(run, unfinished), is_delivered=has_all_files)
+        return 0 if is_success else 1
+
+    def _count_items(self, run: "RunDocument", unfinished: int) -> "MapDocument":
+        """Count what was delivered, because the last report of a cancelled list can be behind."""
+        progress = run["maps"][0]
+        total = self._reader.total or progress["total"] or 0
+        done = self._reader.total - unfinished - self._failures.count
+        return {**progress, "total": total, "done": done, "failed": self._failures.count}
+
+    def report_files(self, run: "RunDocument") -> bool:
+        self._files.close()
+        return report_files(self._files.notes, run)
+
+    def _list_unsuccessful(self, *, is_complete: bool) -> None:
+        """Write the file of `--failed`, and the JSON records of the items that have no result."""
+        options = self._options
+        if options.failed_file is None and not options.as_json:
+            return
+        unsuccessful: list[str] = []
+        for position, item in () if is_complete else self._iter_items():
+            has_result = self._reader.order is not None and self._reader.order.has_passed(position)
+            if options.failed_file is not None and (not has_result or self._failures.has(position)):
+                unsuccessful.append(item.text)
+            if not has_result and options.as_json:
+                self._writer.write_unfinished(position + item.shift + 1, item.text)
+        if options.failed_file is not None:
+            options.failed_file.write_bytes(encode_list(unsuccessful))
+
+    def _iter_items(self) -> Iterator[tuple[int, Item]]:
+        artifacts = {artifact["name"] for artifact in self._client.artifacts(self._run)["artifacts"]}
+        path = self._delivery.download(name_rest(STEP) if name_rest(STEP) in artifacts else name_list(STEP))
+        with ZipFile(path) as archive, archive.open(ITEMS_MEMBER) as lines:
+            yield from enumerate(map(Item.decode, lines))
+            shift = json.loads(archive.read(PLAN_MEMBER))["added_shift"]
+        self._added.seek(0)
+        for start, texts in map(json.loads, self._added):
+            yield from enumerate((Item(text, shift=shift) for text in texts), start)
+
+
+def _warn(notice: str) -> None:
+    print_message(f"warning: {notice}")
+
+
+def _describe_result(row: Row) -> ItemResult:
+    return ItemResult(row.number, row.item, not row.error, row.duration_ms / 1000, row.run_attempt)

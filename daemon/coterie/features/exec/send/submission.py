@@ -1,0 +1,334 @@
+"""Uploads the files of a command, and builds the request that submits or registers it."""
+
+import os
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from coterie.cli.runs.recorded_names import fetch_recorded_names
+from coterie.cli.workflow.git_facts import read_git_facts
+from coterie.cli.workflow.job_options import read_environment
+from coterie.client.calls.client import Client
+from coterie.features.exec.invocation import (
+    REQUIREMENTS_FILE,
+    SEED_ARTIFACT,
+    Invocation,
+    name_workflow_file,
+)
+from coterie.features.exec.options import Options, name_output
+from coterie.features.exec.placeholders import ItemKind, Template
+from coterie.features.exec.send.initial_state import (
+    seed_named_state,
+    warn_about_discarded_state,
+    warn_about_private_seed,
+)
+from coterie.features.exec.send.item_selection import select_items, warn_about_missing_hosts
+from coterie.features.exec.send.lists.chunks import Chunks
+from coterie.features.exec.send.lists.input_files import InputFiles
+from coterie.features.exec.send.machines import (
+    can_dispatch,
+    count_slots,
+    explain_batches,
+    name_outdated,
+    resolve_labels,
+    select_machines,
+    select_machines_with_git,
+)
+from coterie.features.exec.send.missing_files import warn_about_missing_files
+from coterie.features.exec.send.older_releases import check_release, list_queue_options
+from coterie.features.exec.send.output_paths import find_item_aliases, rewrite_arguments
+from coterie.features.exec.send.standard_input import upload_stdin
+from coterie.features.exec.send.tree import LocalTree, append_to_source
+from coterie.features.exec.send.uploads import Uploads
+from coterie.features.exec.send.workflow import WorkflowBuilder
+from coterie.formats.generated_steps import name_project
+from coterie_protocols.errors import UserError
+from coterie_protocols.names import GIT_LABEL
+from coterie_protocols.resources import parse_request
+
+if TYPE_CHECKING:
+    from coterie.features.exec.local.done_file import DoneFile
+    from coterie.features.exec.send.lists.inputs import InputPacker
+    from coterie.features.exec.send.lists.unfinished import Unfinished
+    from coterie.lists.pilots import Fleet
+    from coterie.lists.plan import Plan
+
+T = TypeVar("T")
+
+
+class Submission:
+    """The constructor checks what it can before anything is uploaded. It and the methods raise UserError or OSError."""
+
+    def __init__(self, client: Client, options: Options, scratch: Path, done: "DoneFile | None" = None) -> None:
+        self._done = done
+        self._client = client
+        self._options = options
+        self._tree = LocalTree(options.outputs, options.state, options.exclude, options.secret_file, options.done)
+        self._uploads = Uploads(client, self._tree, scratch)
+        self._included = self._tree.match_included(options.include)
+        self._files = InputFiles(self._tree, options.each_file)
+        _refuse_expanded_pattern(options)
+        self._requirements = _read_requirements(options, self._tree)
+        self._arguments = rewrite_arguments(options.arguments, options.outputs)
+        self.items = select_items(options, map(self._tree.to_item, self._files.names), scratch)
+        template = Template(self._arguments, ItemKind.ROW if options.has_rows else ItemKind.LINE)
+        self._aliases = find_item_aliases(template, self.items, options.outputs)
+        members = client.members()["members"]
+        labels = resolve_labels(members, options.on)
+        machines = select_machines(members, labels, options.on)
+        self._outdated = name_outdated(machines)
+        check_release(options, self._outdated)
+        self._has_repository = bool(options.change_option) and os.path.exists(self._tree.root / ".git")
+        if self._has_repository:
+            machines = select_machines_with_git(machines)
+            labels.append(GIT_LABEL)
+        self._labels = labels
+        self._slots = count_slots(machines, labels)
+        self._machine_count = len(machines)
+        self._batch_reason = explain_batches(members, machines)
+        self._may_dispatch_anywhere = not can_dispatch(machines)
+        if options.has_items and not self._batch_reason and not can_dispatch(members):
+            hint = "give a machine that stays a slot: coterie config set slots 1"
+            raise UserError("only temporary machines run jobs, and they cannot keep the results of a list", hint)
+        for option in list_queue_options(options, self._files):
+            self.require_queue(option)
+        if self._aliases:
+            self.require_queue("an item with a full path to --output")
+        if self._files.outside and options.cron:
+            raise UserError("a schedule cannot have files outside the project", "copy them in, or use a volume")
+        if self._files.outside and options.change_option:
+            raise UserError(f"{options.change_option} cannot change files outside the project", "use --output")
+        warn_about_discarded_state(options)
+        if options.host_rate:
+            warn_about_missing_hosts(self.items)
+        self._unfinished = self._select_unfinished()
+        secrets, self._secret_fields = _read_secrets(client, options)
+        project = "" if options.no_cache else name_project(self._tree.root)
+        self._builder = WorkflowBuilder(
+            self._build_invocation(secrets), labels, secrets, options.name or "", _read_crons(options), project
+        )
+
+    def _select_unfinished(self) -> "Unfinished | None":
+        """A schedule gets all items with their keys, because each of its runs selects for itself."""
+        if self._done is None:
+            return None
+        from coterie.features.exec.send.lists.unfinished import Unfinished
+        from coterie.features.items.done_record import DoneRecord
+
+        options = self._options
+        plan = self._plan_whole_list()
+        if options.cron:
+            return Unfinished(DoneRecord(), self.items, self._files, plan)
+        self._done.note_command(options)
+        unfinished = Unfinished(self._done.record, self.items, self._files, plan)
+        unfinished.report(self._done.path)
+        return unfinished
+
+    @property
+    def item_count(self) -> int:
+        return len(self.items) if self._unfinished is None else self._unfinished.plan.total
+
+    def _plan_whole_list(self) -> "Plan":
+        from coterie.features.exec.send.lists.submission import build_plan
+
+        return build_plan(self._options, len(self.items), self._fleet)
+
+    @property
+    def _fleet(self) -> "Fleet":
+        from coterie.lists.pilots import Fleet
+
+        return Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._labels)))
+
+    def _select(self, values: Iterable[T]) -> Iterable[T]:
+        return values if self._unfinished is None else self._unfinished.select(values)
+
+    def require_queue(self, option: str) -> None:
+        if not self._options.has_items:
+            raise UserError(f"{option} cannot be used to wait for one command", "add --each or --each-file, or omit it")
+        if self._batch_reason:
+            raise UserError(f"{option} cannot be used, because {self._batch_reason}", "upgrade, or omit it")
+
+    def _build_invocation(self, secrets: Sequence[str]) -> Invocation:
+        options = self._options
+        env = read_environment(options.env, options.env_file)
+        if "" in env:
+            raise UserError("--env has no name", "use --env NAME=value")
+        return Invocation(
+            arguments=self._arguments,
+            directory=self._tree.to_name("."),
+            env=env,
+            setup=options.setup or "",
+            outputs=tuple(map(name_output, options.outputs)),
+            retries=options.retries,
+            timeout_s=options.timeout,
+            rate=options.rate or 0.0,
+            has_input_files=bool(self._files.names) and not options.cron,
+            state="" if self._outdated else options.state or "",
+            has_stdin=options.stdin or options.each_chunk is not None,
+            has_rows=options.has_rows,
+            aliases=self._aliases,
+            has_requirements=self._requirements is not None,
+            has_changes=bool(options.change_option),
+            has_repository=self._has_repository,
+            can_add=options.can_add and not self._batch_reason,
+            secrets=secrets if options.change_option else (),
+        )
+
+    def upload(self) -> dict[str, Any]:
+        if not self._options.has_items:
+            self._pack_source()
+            text = self._upload_seed()
+        else:
+            text = self._upload_batches() if self._batch_reason else self._upload_list()
+        if self._options.stdin:
+            self._uploads.artifacts.update(upload_stdin(self._client, self._uploads.scratch))
+        git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
+        if not self._options.cron:
+            git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies
+        return {
+            "file": name_workflow_file(self._builder.name),
+            "text": text,
+            "git": git.to_map(),
+            **self._client.send_source(self._uploads.source),
+            "artifacts": self._uploads.artifacts,
+            **self._secret_fields,
+        }
+
+    def _upload_list(self) -> str:
+        """Return the workflow."""
+        from coterie.features.exec.send.lists.submission import build_workflow, upload_list
+        from coterie.lists.plan import Item
+
+        uploads = self._uploads
+        options = self._options
+        plan = self._plan_whole_list() if self._unfinished is None else self._unfinished.plan
+        text = build_workflow(
+            self._builder,
+            plan,
+            self._fleet,
+            is_crawl=options.can_add and bool(options.crawl_options),
+            may_dispatch_anywhere=self._may_dispatch_anywhere,
+        )
+        packer = self._create_packer()
+        in_tree = self._pack_source()
+        items: Iterable[Item] = map(Item, self._select(self.items))
+        if packer is not None and isinstance(self.items, Chunks):
+            items = packer.pack_chunks(self.items, self._select(enumerate(self.items)))
+        elif packer is not None:
+            items = packer.pack_files(self._files, self._select(self._files.names), in_tree)
+        known_keys: Iterable[bytes] = ()
+        if self._unfinished is not None:
+            items = self._unfinished.complete(items)
+            known_keys = self._unfinished.iter_known_keys()
+        upload_list(uploads, plan, items, packer, known_keys, is_scheduled=bool(options.cron))
+        if plan.record_state and self._done is not None:
+            from coterie.features.exec.send.lists.unfinished import seed_record
+
+            seed_record(self._client, plan.record_state, self._done, uploads.scratch)
+        return text
+
+    def _create_packer(self) -> "InputPacker | None":
+        if not self._options.each_chunk and not self._builder.invocation.has_input_files:
+            return None
+        from coterie.features.exec.send.lists.inputs import (  # slow to import
+            InputPacker,
+            measure_chunks,
+            measure_inputs,
+        )
+
+        if isinstance(self.items, Chunks):
+            return InputPacker(self._uploads, measure_chunks(self.items))
+        return InputPacker(self._uploads, measure_inputs(self._files, self._select(self._files.names)))
+
+    def _upload_batches(self) -> str:
+        """Return the workflow."""
+        from coterie.features.exec.send.batches import upload_batches
+
+        self._pack_source()
+        items = list(self.items)
+        return upload_batches(self._uploads, self._builder, self._options, items, self._files.names, self._slots)
+
+    def _pack_source(self) -> set[str]:
+        """Return the files of items that are in the source tree although they could travel separately."""
+        options = self._options
+        added = [*self._included, *self._files.inside] if options.cron else self._included
+        removed = [] if options.cron else list(self._files.inside)
+        if options.each_chunk and self._tree.contains(str(options.each_chunk)):
+            removed.append(self._tree.to_name(str(options.each_chunk)))
+        in_tree = self._tree.pack_source(self._uploads.source, added, removed, self._uploads.blob_bytes_max)
+        self._files.require_free_names(self._tree.packed, self._tree.omitted)
+        warn_about_missing_files(options, self._tree)
+        if self._requirements is not None:
+            append_to_source(self._uploads.source, [(REQUIREMENTS_FILE, "\n".join(self._requirements).encode())])
+        if self._has_repository:
+            from coterie.features.exec.send.repository import send_repository  # slow to import
+
+            send_repository(self._uploads, self._files.inside, has_base=options.branch is not None)
+        return in_tree
+
+    def _upload_seed(self) -> str:
+        """Return the workflow."""
+        state = self._options.state
+        if not state:
+            return self._builder.build_single("", has_seed=False)
+        directory = Path(state)
+        has_seed = directory.is_dir() and any(directory.iterdir())
+        name = self._options.name
+        text = self._builder.build_single(self._tree.to_name(state), has_seed=has_seed and not name)
+        if name:
+            seed_named_state(self._client, name, directory if has_seed else None, str(directory))
+        elif has_seed:
+            warn_about_private_seed(directory)
+            self._pack_seed(state)
+            self._uploads.add_artifact(SEED_ARTIFACT, self._uploads.archive)
+        return text
+
+    def _pack_seed(self, state: str) -> None:
+        from coterie.features.exec.seed import pack_seed  # slow to import
+
+        if self._outdated:
+            self._tree.pack_files(self._uploads.archive, self._tree.list_files(state))
+        else:
+            pack_seed(Path(state), self._uploads.archive)
+
+
+def _refuse_expanded_pattern(options: Options) -> None:
+    """The shell turns an unquoted pattern into one file for the option, and further ones before the command."""
+    program = options.arguments[0]
+    is_data_file = os.path.isfile(program) and not os.access(program, os.X_OK)
+    if is_data_file and "--" in options.arguments:
+        raise UserError(f"{program} is not a program", "quote the pattern: --each-file 'scans/*.png'")
+
+
+def _read_requirements(options: Options, tree: LocalTree) -> list[str] | None:
+    if options.requirements is None:
+        return None
+    from coterie.client.requirements import read_requirements
+
+    return read_requirements(options.requirements, tree.root, Path.cwd())
+
+
+def _read_crons(options: Options) -> Sequence[str]:
+    if options.cron is None:
+        return ()
+    from coterie.client.schedule import parse_schedule
+
+    return parse_schedule({"cron": options.cron}).crons
+
+
+def _read_secrets(client: Client, options: Options) -> tuple[list[str], dict[str, object]]:
+    """Return the names of the variables, and the request's fields. A secret that is stored needs no value."""
+    if not options.secret and not options.secret_file:
+        return [], {}
+    from coterie.cli.cluster.secrets import filter_by_repository
+    from coterie.cli.workflow.secret_options import read_dotenv, read_value_options
+    from coterie.source.git.repository_names import find_repository_names
+
+    repositories = find_repository_names(Path.cwd())
+    entries = filter_by_repository(client.list_values("secret")["values"], repositories)
+    stored = {entry["name"] for entry in entries if not entry["environment"]}
+    supplied = [text for text in options.secret if text in os.environ or text.upper() not in stored]
+    values = read_value_options(supplied, options.secret_file, (), ()).secrets
+    names = [name for path in options.secret_file for name in read_dotenv(path)]
+    names += (text.partition("=")[0] for text in options.secret)
+    return list(dict.fromkeys(names)), {"secrets": dict(values), "repositories": repositories}

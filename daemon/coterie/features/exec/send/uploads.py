@@ -1,0 +1,41 @@
+"""The files that a submission has sent, and the temporary ones from which it sends them."""
+
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from coterie.client.calls.client import Client
+from coterie.client.calls.connection import OptionalRoute
+from coterie.features.exec.send.tree import LocalTree
+from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
+
+if TYPE_CHECKING:
+    from coterie.features.exec.documents import ExecLimitsDocument
+
+
+@dataclass(frozen=True)
+class Uploads:
+    client: Client
+    tree: LocalTree
+    scratch: Path
+    artifacts: dict[str, str] = field(default_factory=dict[str, str])
+    """The CID of each artifact that the run starts with."""
+
+    @property
+    def source(self) -> Path:
+        return self.scratch / "source.tar"
+
+    @property
+    def archive(self) -> Path:
+        return self.scratch / "input.zip"
+
+    @cached_property
+    def blob_bytes_max(self) -> int:
+        with OptionalRoute():
+            limits: ExecLimitsDocument = self.client.get("/v1/exec/limits")
+            return limits["blob_bytes_max"]
+        return DEFAULT_BLOB_BYTES_MAX
+
+    def add_artifact(self, name: str, path: Path) -> None:
+        self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]
