@@ -53,6 +53,8 @@ STATE_LABEL: Final = "coterie-0.6"
 """The label of tasks that use STATE_ACTION, or that could expand to such tasks. It is implicit too."""
 COMMAND_LABEL: Final = "coterie-0.7"
 """The label of tasks whose command or inputs release 0.6.0 would reject or ignore. It is implicit too."""
+FORMATS_LABEL: Final = "coterie-0.8"
+"""The label of commands, lists and maps, whose formats release 0.7.0 cannot read. It is implicit too."""
 DISPATCHER_LABEL: Final = "coterie-dispatcher"
 """The label of the job that hands out the items of a list. Members offer it implicitly with COMMAND_LABEL."""
 PILOT_LABEL: Final = "coterie-pilot"
@@ -74,7 +76,13 @@ BATCH_SUFFIX: Final = "--batch"
 """Follows the ID of a distributed map in the key of its batches or its pilots."""
 DISPATCH_SUFFIX: Final = "--dispatch"
 """Follows the ID of a map in the key of its dispatcher, if another job gathers its results."""
-IMPLICIT_LABELS: Final = COMMAND_LABELS | {RELEASE_LABEL, EXPANSION_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL}
+IMPLICIT_LABELS: Final = COMMAND_LABELS | {
+    RELEASE_LABEL,
+    EXPANSION_LABEL,
+    IMAGE_PLANNING_LABEL,
+    STATE_LABEL,
+    FORMATS_LABEL,
+}
 IMAGE_LABEL_PREFIX: Final = "coterie-image-"
 """With an image's ID, the label of the tasks that run in that image. Machines offer it once they have the image."""
 CALL_SEPARATOR: Final = " / "

@@ -22,7 +22,7 @@ from coterie_protocols.errors import UserError
 
 ROOT: Final = Path(__file__).resolve().parents[2]
 RELEASE: Final = "0.3.0"
-RELEASE_COMMITS: Final = {"0.3.0": "c6ffc08", "0.4.0": "3e4402d", "0.6.0": "ea651a0"}
+RELEASE_COMMITS: Final = {"0.3.0": "c6ffc08", "0.4.0": "3e4402d", "0.6.0": "ea651a0", "0.7.0": "6c74a5a"}
 SOURCE_DIRS: Final = ("daemon", "protocols")
 TIMES_RELEASE_MAX: Final = 1.2
 DAEMON_SETTINGS: Final = {**SETTINGS, "container_engine": "none", "listen": ["/ip4/127.0.0.1/tcp/0"]}

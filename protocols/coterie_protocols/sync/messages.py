@@ -86,7 +86,9 @@ COMMAND_VERSION: Final = 9
 """The version of release 0.7.0, the first that reads the versioned formats of a command."""
 TEMPORARY_VERSION: Final = 9
 """The first version that knows temporary members."""
-VERSION: Final = 9
+FORMATS_VERSION: Final = 10
+"""The version of release 0.8.0, the first that offers FORMATS_LABEL."""
+VERSION: Final = 10
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
 QUEUED: Final = "queued"

@@ -10,6 +10,7 @@ from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.sync.messages import (
     COMMAND_VERSION,
     FINALITY_VERSION,
+    FORMATS_VERSION,
     HORIZON_PARTS_VERSION,
     OWNERS_VERSION,
     PEOPLE_VERSION,
@@ -26,6 +27,7 @@ _VERSIONS: Final = {
     "0.5.0": REUSE_VERSION,
     "0.6.0": OWNERS_VERSION,
     "0.7.0": COMMAND_VERSION,
+    "0.8.0": FORMATS_VERSION,
 }
 _RUNNERS: Final[tuple[Role, ...]] = ("work", "admin")
 """The roles that approve and run jobs. An admin can give itself any role."""

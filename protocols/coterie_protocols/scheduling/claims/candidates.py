@@ -10,6 +10,7 @@ from coterie_protocols.names import (
     COMMAND_LABELS,
     DISPATCHER_LABEL,
     EXPANSION_LABEL,
+    FORMATS_LABEL,
     IMAGE_PLANNING_LABEL,
     IMPLICIT_LABELS,
     STATE_LABEL,
@@ -52,6 +53,7 @@ from coterie_protocols.sync.messages import (
     COMMAND_VERSION,
     DISK,
     FINALITY_VERSION,
+    FORMATS_VERSION,
     IMAGES_VERSION,
     PACKED_TREES_VERSION,
     RUNNER_LABELS_VERSION,
@@ -326,6 +328,7 @@ class Candidates:
             version_min = IMAGES_VERSION if IMAGE_PLANNING_LABEL in labels else version_min
             version_min = STATE_VERSION if STATE_LABEL in labels else version_min
             version_min = COMMAND_VERSION if COMMAND_LABELS & labels else version_min
+            version_min = FORMATS_VERSION if FORMATS_LABEL in labels else version_min
             if announcement is not None and announcement.version < version_min:
                 return False
         own = self.get_labels(peer)
