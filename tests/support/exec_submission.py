@@ -14,7 +14,7 @@ from coterie.features.exec.send.submission import Submission
 
 Machines = Sequence[tuple[str, str]]
 """The release and the state of each machine."""
-UPGRADED: Machines = (("0.7", "self"),)
+UPGRADED: Machines = (("0.8", "self"),)
 BLOB_BYTES_MAX = 100_000
 
 

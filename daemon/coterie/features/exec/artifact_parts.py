@@ -1,8 +1,7 @@
 """Stores a zip file of any size in artifacts, each of which must fit in a blob. See SPEC.md section 7.13.
 
 A file that fits is the artifact NAME. A larger one is cut into NAME.part-1, NAME.part-2 and so on, and NAME is then a
-zip file that only counts them. That comes last, so whoever finds it also finds the parts. It has no standard output,
-so a client of release 0.6.0 fails instead of delivering nothing.
+zip file that only counts them. That comes last, so whoever finds it also finds the parts.
 """
 
 import json

@@ -103,7 +103,7 @@ def install(host: FeatureHost) -> None:
         bytes_max = host.settings.blob_bytes_max
         too_large = UserError(
             f"the files of one job exceed {format_binary_size(bytes_max)}",
-            "use a smaller --batch-size or a volume, or increase blob_bytes_max on every machine",
+            "use a volume, or increase blob_bytes_max on every machine",
         )
         async with aclosing(request.stream()) as stream, aclosing(read_with_timeout(stream)) as chunks:
             return BlobView(*await store_upload(chunks, host.blobs, host.settings.data_dir, bytes_max, too_large))

@@ -7,12 +7,8 @@ from typing import Final, NamedTuple
 from coterie.formats.generated_steps import COMMAND_DIRECTORY, COMMAND_JOB
 from coterie_protocols.errors import UserError
 
-VERSION: Final = 2
-"""Of the invocation, and thereby of the job's artifacts and saves. Version 1, of release 0.6.0, lacks the key."""
-_KEYS_SINCE_VERSION_2: Final = (
-    *("state", "has_stdin", "has_rows", "has_requirements", "aliases"),
-    *("has_changes", "has_repository", "secrets", "can_add"),
-)
+VERSION: Final = 3
+"""Of the invocation, and thereby of the job's artifacts and saves. A new field with a default needs no new version."""
 STEP: Final = COMMAND_JOB
 """The ID of the only job, or of the map."""
 INVOCATION_VARIABLE: Final = "COTERIE_EXEC"
@@ -26,7 +22,6 @@ WARNINGS_OUTPUT: Final = "warnings"
 """The job's output with what the user must know at the end, one warning in each line."""
 SINGLE_ARTIFACT: Final = "command.files"
 STDOUT_MEMBER: Final = "stdout/data"
-"""A batch appends the output of each item that succeeds. The item's result is its offset and its length."""
 TRIES_DIR: Final = ".coterie-tries"
 """Has the standard output of one command without state, in a file that is named after the number of the try.
 
@@ -46,7 +41,6 @@ class Invocation(NamedTuple):
     outputs: Sequence[str] = ()
     retries: int = 0
     timeout_s: float | None = None
-    rate: float = 0.0
     has_input_files: bool = False
     state: str = ""
     has_stdin: bool = False
@@ -61,33 +55,23 @@ class Invocation(NamedTuple):
     secrets: Sequence[str] = ()
     """The variables whose values a change must not add."""
     can_add: bool = False
+    has_basic_placeholders: bool = False
+    """Whether `{#}` and `{//}` are text, as in a schedule that was converted from batches."""
+    version: int = VERSION
 
     @property
     def has_set_up(self) -> bool:
         return bool(self.setup) or self.has_requirements
 
-    @property
-    def version(self) -> int:
-        """The oldest version that can express it, so that as many machines as possible can run it."""
-        return 2 if any(getattr(self, key) for key in _KEYS_SINCE_VERSION_2) else 1
-
     def encode(self) -> str:
-        fields = {"version": self.version, **self._asdict()}
-        if self.version == 1:
-            for key in ("version", *_KEYS_SINCE_VERSION_2):
-                del fields[key]
-        return json.dumps(fields)
+        return json.dumps(self._asdict())
 
     @classmethod
     def decode(cls, text: str) -> "Invocation":
-        fields = json.loads(text)
-        if fields.pop("version", 1) > VERSION:
+        fields = {"version": 1, **json.loads(text)}
+        if fields["version"] > VERSION:
             raise UserError("the command was submitted by a newer release of Coterie", "upgrade this machine")
-        return cls(**fields)
-
-
-def name_inputs(batch: str) -> str:
-    return f"inputs-{batch}"
+        return cls(**{name: fields[name] for name in cls._fields if name in fields})
 
 
 def name_workflow_file(name: str) -> str:

@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 _SHELLS: Final = frozenset({"sh", "ash", "bash", "dash", "ksh", "mksh", "zsh", "fish", "csh", "tcsh"})
 _PATH_PARTS: Final = ("", "/.", "//", "/", ".")
 """What can follow the opening brace or a column. The longer of two that end alike comes first."""
-_PARTS_OF_0_6: Final = ("", "/.", "/", ".")
+_BASIC_PARTS: Final = ("", "/.", "/", ".")
 _NUMBER: Final = "#"
 _BRACES: Final = re.compile(r"\{(?P<content>[^{}]*)\}")
 _BRACES_OR_ESCAPE: Final = re.compile(r"\{(?P<escape>\{)?(?P<content>[^{}]*)\}(?(escape)\})")
@@ -23,8 +23,8 @@ PATH_IN_ARGUMENT: Final = re.compile(r"(?P<option>-\w|[^/]*=)?(?P<path>(/|\.\.(/
 class ItemKind(Enum):
     LINE = auto()
     """A line of a list, or the name of a file."""
-    BATCHED_LINE = auto()
-    """It has only the placeholders of release 0.6.0, whose commands must keep their meaning."""
+    BASIC_LINE = auto()
+    """A line for which `{#}` and `{//}` are text."""
     ROW = auto()
     """The item is a JSON object."""
     CHUNK = auto()
@@ -117,9 +117,9 @@ class Template:
 
     def _is_placeholder(self, match: re.Match[str], index: int, columns: Collection[str]) -> bool:
         content = match["content"]
-        if self.kind in (ItemKind.LINE, ItemKind.BATCHED_LINE) and content in _PARTS_OF_0_6:
+        if self.kind in (ItemKind.LINE, ItemKind.BASIC_LINE) and content in _BASIC_PARTS:
             return True
-        if self.kind is ItemKind.BATCHED_LINE or _is_variable(match) or match.groupdict().get("escape"):
+        if self.kind is ItemKind.BASIC_LINE or _is_variable(match) or match.groupdict().get("escape"):
             return False
         if content == _NUMBER or (content == "//" and self.kind is ItemKind.LINE):
             return index not in self.scripts

@@ -17,7 +17,7 @@ from coterie.cli.render.output import print_for_scripts, print_json, print_messa
 from coterie.cli.render.status_line import STATUS_LINE
 from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute, RequestRejected
+from coterie.client.calls.connection import RequestRejected
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.local.records import Destination, read_record, write_record
 from coterie.features.exec.options import Options
@@ -69,9 +69,10 @@ class Session:
 
         submitted_ns = unix_ms() * 1_000_000
         done = self.delivery.done
+        if self.delivery.list_options and not options.has_items:
+            problem = f"{self.delivery.list_options} cannot be used to wait for one command"
+            raise UserError(problem, "add --each or --each-file, or omit it")
         submission = Submission(self.client, options, self.scratch, done)
-        if self.delivery.list_options:
-            submission.require_queue(self.delivery.list_options)
         if options.has_items and not submission.item_count:
             print_message(
                 f"{'all items are done' if submission.items else 'the list has no items'}, so nothing was started"
@@ -130,8 +131,7 @@ class Session:
         print_message(f"to start a run now: coterie trigger -w {name}")
         print_message(f"for its latest output: coterie output {name}")
         print_message(f"for that of several runs: coterie output {name} --since 7d")
-        with OptionalRoute():
-            print_message(describe_retention(self.client))
+        print_message(describe_retention(self.client))
         print_message(f"to stop it: coterie unregister {name}")
         return 0
 
@@ -143,6 +143,7 @@ class Session:
         self._require_same_record(found)
         has_tolerated = run["status"] == "success" and _has_queue(run) and run["maps"][0]["failed"]
         if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
+            _refuse_batches(run)
             wait_until_stopped(self.client, run)
             run = self.client.rerun(run["run"], {"failed": True, "job": STEP if _has_queue(run) else None})
         return replace(self, delivery=self._recall_delivery(found))._finish(run)
@@ -191,7 +192,7 @@ class Session:
     def _check_list_options(self, run: "RunDocument") -> None:
         if self.delivery.list_options and not _has_queue(run):
             raise UserError(
-                f"{self.delivery.list_options} can be used only for a list that machines of 0.7.0 have run", "omit it"
+                f"{self.delivery.list_options} cannot be used for one command, or for a list in batches", "omit it"
             )
 
     def _require_same_record(self, found: "ExecRunDocument") -> None:
@@ -324,6 +325,15 @@ def _has_queue(run: "RunDocument") -> bool:
 
 def _has_finished(run: "RunDocument") -> bool:
     return run["status"] in RUN_FINISHED and not is_stopping(run)
+
+
+def _refuse_batches(run: "RunDocument") -> None:
+    if run["maps"] and not _has_queue(run):
+        raise UserError(
+            "this list ran in batches, which can be read but not continued",
+            f"get its output and its remaining items: {format_output(run['run'])} --failed rest.txt; "
+            "then repeat its command with --each rest.txt",
+        )
 
 
 def _require_finished(run: "RunDocument") -> None:

@@ -395,8 +395,6 @@ def test_a_binary_file_is_saved_beside_its_patch(project, state) -> None:
 
 def test_only_upgraded_machines_with_git_take_a_repository(project) -> None:
     assert {"coterie-git", "coterie-0.7"} <= set(Submitted(["--apply", "true"]).jobs["command"]["runs-on"])
-    with pytest.raises(UserError, match=r"box-0\.6"):
-        Submitted(["--apply", "true"], [("0.6", "alive")])
     with pytest.raises(UserError, match="cannot be scheduled"):
         Submitted(["--branch", "fix", "--cron", "0 3 * * *", "--name", "daily", "true"])
     shutil.rmtree(project / ".git")

@@ -1,18 +1,13 @@
 """The program that runs commands in a job, with real processes and without a daemon."""
 
-import json
 import os
 import signal
 import sys
-from contextlib import asynccontextmanager, closing
-from unittest.mock import AsyncMock
+from contextlib import closing
 
 import pytest
 
-from coterie.engine.distributed.batch_journal import BatchJournal
-from coterie.engine.distributed.batches import Batch
 from coterie.features.exec.invocation import Invocation
-from coterie.features.exec.job import batches as batch
 from coterie.features.exec.job import saved_capture
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.launcher import Launcher
@@ -23,9 +18,7 @@ from coterie.features.state.database import StateDatabase
 from coterie.features.state.snapshots import StateDirectory
 from coterie.formats.saved_output import DIRECTORY, Marker
 from coterie_protocols.errors import UserError
-from support.exec_submission import UPGRADED, Submitted
-
-KEYS_OF_0_6 = {"arguments", "directory", "env", "setup", "outputs", "retries", "timeout_s", "rate", "has_input_files"}
+from support.exec_submission import Submitted
 
 
 @pytest.fixture(autouse=True)
@@ -35,53 +28,9 @@ def project(tmp_path, monkeypatch):
     return tmp_path / "project"
 
 
-def build_job(command_line: list[str], job: str = "command", machines=UPGRADED):
-    """Return the labels and the invocation that the client generates."""
-    document = Submitted(command_line, machines).jobs[job]
-    return document["runs-on"], document["steps"][-1]["env"]["COTERIE_EXEC"]
-
-
-@pytest.mark.parametrize(
-    ("options", "machines", "needs_upgrade"),
-    [
-        ([], [("0.7", "self")], False),
-        (["--state", "data"], [("0.7", "self"), ("0.6", "alive")], True),
-        (["--state", "data"], [("0.7", "gone"), ("0.6", "gone")], True),
-        (["--state", "data"], [("0.7", "gone"), ("0.6", "alive")], False),
-    ],
-)
-def test_only_upgraded_machines_get_new_keys(options, machines, needs_upgrade: bool) -> None:
-    labels, invocation = build_job([*options, "true"], machines=machines)
-    assert ("coterie-0.7" in labels) == needs_upgrade
-    assert (set(json.loads(invocation)) != KEYS_OF_0_6) == needs_upgrade
-
-
-def test_what_a_release_cannot_run_is_refused() -> None:
-    with pytest.raises(UserError, match=r"box-0\.6"):
-        build_job(["--stdin", "cat"], machines=[("0.6", "alive")])
+def test_an_invocation_of_a_newer_version_is_refused() -> None:
     with pytest.raises(UserError, match="newer release"):
         Invocation.decode('{"version": 99, "unknown": 1}')
-
-
-def test_items_are_retried_and_every_try_waits_for_the_rate(project, tmp_path, monkeypatch) -> None:
-    (project / "list").write_text("2\n9\n")
-    script = 'echo >>"tries-$1"; [ $(wc -l <"tries-$1") = "$1" ]'
-    options = ["--each", "list", "--retries", "2", "--rate", "7/s"]
-    _, invocation = build_job([*options, "--", "sh", "-c", script, "sh"], "command--batch", [("0.6", "alive")])
-    pacer = AsyncMock()
-
-    @asynccontextmanager
-    async def open_batch(*_):
-        with closing(BatchJournal(tmp_path / "journal", str)) as journal:
-            yield Batch({0: "2", 1: "9"}, journal, 1, pacer)
-
-    monkeypatch.setattr(batch, "open_batch", open_batch)
-    monkeypatch.setattr(batch, "compute_retry_delay", lambda _: 0)
-    monkeypatch.setenv("COTERIE_ATTEMPT", "1")
-    assert batch.run_batch(Launcher(Invocation.decode(invocation)), 0, tmp_path, tmp_path / "output") == 1
-    assert (project / "tries-2").read_text() == "\n" * 2
-    assert (project / "tries-9").read_text() == "\n" * 3
-    assert [call.args[0].rate for call in pacer.wait.await_args_list] == [7] * 5
 
 
 class StoppedWhenReady(Launcher):
@@ -223,7 +172,7 @@ def test_a_missing_output_is_saved_as_empty_but_a_missing_state_is_not(project, 
 def test_a_seed_with_secrets_is_named(project, capsys) -> None:
     (project / "data" / "sub").mkdir(parents=True)
     (project / "data" / "sub" / ".env").write_text("KEY=1")
-    build_job(["--state", "data", "true"])
+    Submitted(["--state", "data", "true"])
     assert "including data/sub/.env" in capsys.readouterr().err
 
 
@@ -234,4 +183,4 @@ def test_a_home_directory_is_not_included_through_a_link(project, tmp_path, monk
     (project / "link").symlink_to(tmp_path / "home")
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     with pytest.raises(UserError, match="every machine would get all of"):
-        build_job(["--include", pattern, "true"])
+        Submitted(["--include", pattern, "true"])

@@ -1,18 +1,18 @@
 """What `coterie exec` submits for a list, depending on its options and on the releases of the machines."""
 
+import os
 from dataclasses import asdict
 from pathlib import Path
 from random import Random
 
 import pytest
-from click.testing import CliRunner
 from zstandard import ZstdDecompressor
 
-from coterie.features.exec import command
+from coterie.features.exec.send.lists.inputs import InputPacker
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, name_list, name_pack
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import DISPATCHER_LABEL, PILOT_LABEL
-from support.exec_submission import BLOB_BYTES_MAX, FakeClient, Submitted
+from coterie_protocols.names import FORMATS_LABEL
+from support.exec_submission import BLOB_BYTES_MAX, Submitted
 
 TOTAL = 50
 EACH = ["--each", "list", "true"]
@@ -71,49 +71,29 @@ def test_input_files_travel_compressed_in_packs_that_fit_a_blob() -> None:
     assert max(map(len, packs.values())) <= BLOB_BYTES_MAX
 
 
-@pytest.mark.parametrize(
-    ("options", "machines"),
-    [
-        ([], [("0.7", "self")]),
-        ([], [("0.7", "self"), ("0.6", "alive")]),
-        ([], [("0.7", "alive"), ("0.6", "alive")]),
-        ([], [("0.7", "gone"), ("0.6", "gone")]),
-        (["--on", "has-0.6"], [("0.7", "self"), ("0.6", "gone")]),
-        (["--on", "has-0.7"], [("0.7", "gone"), ("0.6", "alive")]),
-    ],
-)
-def test_a_list_uses_the_queue_unless_only_older_machines_can_run_it_now(options, machines) -> None:
-    jobs = Submitted([*options, "--max-failures", "1", *EACH], machines).jobs
-    assert set(jobs) == {"command", "command--batch"}
-    assert DISPATCHER_LABEL in jobs["command"]["runs-on"]
-    assert PILOT_LABEL in jobs["command--batch"]["runs-on"]
+@pytest.mark.parametrize("options", [["--each-file", "*.in"], ["--each-chunk", "a.in"]], ids=lambda options: options[0])
+@pytest.mark.parametrize("change", [b"longer content\n", b"CONTENT\n"], ids=["appended", "rewritten"])
+def test_an_input_that_changes_while_it_is_sent_is_refused(monkeypatch, options, change: bytes) -> None:
+    path = Path("a.in")
+    path.write_bytes(b"content\n")
+    os.utime(path, (0, 0))
+    compress = InputPacker._compress
+
+    def compress_and_change(packer, content):
+        yield from compress(packer, content)
+        path.write_bytes(change)
+
+    monkeypatch.setattr(InputPacker, "_compress", compress_and_change)
+    with pytest.raises(UserError, match=r"a\.in changed while it was read"):
+        Submitted([*options, "cat"])
 
 
-NEEDING_BATCHES = pytest.mark.parametrize(
-    ("options", "machines"),
-    [
-        ([], [("0.6", "alive")]),
-        ([], [("0.7", "gone"), ("0.6", "alive")]),
-        (["--on", "has-0.6"], [("0.7", "self"), ("0.6", "alive")]),
-        pytest.param([], [("0.6", "self"), ("0.7", "alive")], id="the local daemon cannot read a queue's results"),
-    ],
-)
+@pytest.mark.parametrize("command_line", [["true"], EACH])
+def test_no_job_is_for_machines_of_0_7(command_line) -> None:
+    jobs = Submitted(list(command_line), [("0.8", "self"), ("0.7", "alive")]).jobs
+    assert all(FORMATS_LABEL in job["runs-on"] for job in jobs.values())
 
 
-@NEEDING_BATCHES
-def test_older_machines_get_batches(options, machines) -> None:
-    jobs = Submitted([*options, *EACH], machines).jobs
-    assert set(jobs) == {"command", "command--items", "command--batch"}
-    assert "batch" in jobs["command--batch"]["strategy"]["matrix"]
-    assert {DISPATCHER_LABEL, PILOT_LABEL}.isdisjoint(label for job in jobs.values() for label in job["runs-on"])
-
-
-@NEEDING_BATCHES
-@pytest.mark.parametrize("option", [["--max-failures", "0"], ["--unordered"], ["--json"]], ids=lambda option: option[0])
-def test_batches_refuse_the_options_of_the_queue(monkeypatch, options, machines, option) -> None:
-    client = FakeClient(machines)
-    monkeypatch.setattr(command, "get_client", lambda _: client)
-    with pytest.raises(UserError, match=rf"^{option[0]} cannot be used, because .*box-0\.6") as raised:
-        CliRunner().invoke(command.exec_command, [*options, *option, *EACH], catch_exceptions=False)
-    assert "box-0.7" not in str(raised.value)
-    assert not client.blobs
+def test_a_daemon_that_could_not_read_the_results_is_refused() -> None:
+    with pytest.raises(UserError, match=r"the daemon runs 0\.7"):
+        Submitted(list(EACH), [("0.7", "self"), ("0.8", "alive")])

@@ -34,7 +34,7 @@ def test_a_line_fills_its_placeholders_once(command: str, item: str, arguments: 
 
 
 def test_a_command_of_release_0_6_keeps_its_meaning() -> None:
-    assert fill("x {#} {//}", "a/b", ItemKind.BATCHED_LINE) == ["{#}", "{//}", "a/b"]
+    assert fill("x {#} {//}", "a/b", ItemKind.BASIC_LINE) == ["{#}", "{//}", "a/b"]
 
 
 @pytest.mark.parametrize(

@@ -34,8 +34,8 @@ def write(path: Path, text: str = "") -> None:
     path.write_text(text)
 
 
-def submit(command: str, machines=(("0.7", "self"),)) -> Submitted:
-    return Submitted(shlex.split(command), machines)
+def submit(command: str) -> Submitted:
+    return Submitted(shlex.split(command))
 
 
 def read_invocation(submitted: Submitted, job: str = "command") -> dict:
@@ -83,7 +83,7 @@ def test_a_file_that_will_not_travel_is_named_with_its_remedy(project, monkeypat
 
 def test_a_file_outside_the_project_is_the_item_below_the_fixed_prefix(tmp_path) -> None:
     lines = submit(f"--each-file '{tmp_path}/scans/**/*.png' cat").read("command.items", "items.jsonl").splitlines()
-    assert [json.loads(line)[0] for line in lines] == ["x/1.png"]
+    assert [json.loads(line)["item"] for line in lines] == ["x/1.png"]
 
 
 @pytest.mark.parametrize(
@@ -121,13 +121,3 @@ def test_each_project_asks_for_its_own_cache_unless_told_not_to(tmp_path, monkey
     assert not name_cache("--no-cache")
     monkeypatch.chdir(tmp_path / "scans")
     assert name_cache() not in ("", first)
-
-
-@pytest.mark.parametrize(
-    "options",
-    ["--each-row list", "--each-chunk list", "--each list --each list", "--each list x {#}", "--requirements list"],
-)
-def test_an_older_release_is_never_given_what_it_would_misread(options: str) -> None:
-    write(Path("list"), "a\nb\n")
-    with pytest.raises(UserError, match=r"box-0\.6"):
-        submit(f"{options} true", [("0.6", "alive")])

@@ -1,4 +1,4 @@
-"""Usage: python -m coterie.features.exec.job (seed | seed-tree | single | store | executor | batch NUMBER | gather)
+"""Usage: python -m coterie.features.exec.job (seed | seed-tree | single | store | executor)
 
 Each role imports only what it needs, because a single command waits for this program to start.
 """
@@ -24,10 +24,11 @@ def _run_role(arguments: list[str]) -> int:
 
             extract_inputs(SEED_ARTIFACT)
             return 0
-        case ["gather"]:
-            from coterie.features.exec.job.batches import gather
-
-            return gather(temporary, output)
+        case ["batch", _] | ["gather"]:
+            raise UserError(
+                "this list runs in batches, which can be read but not continued",
+                "get its remaining items with `coterie output RUN --failed rest.txt`, and use `--each rest.txt`",
+            )
     invocation = Invocation.decode(os.environ.pop(INVOCATION_VARIABLE))
     match arguments:
         case ["seed-tree"]:
@@ -39,13 +40,8 @@ def _run_role(arguments: list[str]) -> int:
             from coterie.features.exec.job.single import store_output
 
             store_output(invocation, SavedCapture(temporary).list_segments())
-        case ["single"]:
-            return _run_single(Launcher(invocation), temporary, output)
         case _:
-            from coterie.features.exec.job.batches import run_batch
-
-            with Launcher(invocation) as launcher:
-                return run_batch(launcher, int(arguments[1]) - 1, temporary, output)
+            return _run_single(Launcher(invocation), temporary, output)
     return 0
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import DaemonNotRunning, OptionalRoute, quote_segment
+from coterie.client.calls.connection import DaemonNotRunning, quote_segment
 from coterie.features.exec.receive.shown_output import ShownOutput
 from coterie_protocols.errors import TryLater, UserError
 
@@ -43,8 +43,7 @@ class OutputFollower:
 
     def _follow(self) -> None:
         try:
-            with OptionalRoute():
-                self._poll()
+            self._poll()
         except (UserError, OSError) as error:
             if not self._stopped.is_set():
                 print_message(f"the rest of the standard output follows when the command ends: {error}")

@@ -1,15 +1,20 @@
-"""Resolves `--on`, and counts the slots among which items are divided."""
+"""Resolves `--on`, and counts the slots that can run items."""
 
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from coterie.client.member_slots import count_member_slots
-from coterie.formats.releases import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import GIT_LABEL
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MemberDocument
+
+
+def require_current_daemon(members: "Sequence[MemberDocument]") -> None:
+    """Raise UserError if the daemon could not read the results of a new run."""
+    if any(member["state"] == "self" and member["version"] == "0.7" for member in members):
+        raise UserError("the daemon runs 0.7, which is older than this command", "upgrade it, or restart it")
 
 
 def resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) -> list[str]:
@@ -34,11 +39,7 @@ def select_machines(
     if not matching:
         wish = f" matches --on {','.join(texts)!r} and" if texts else ""
         raise UserError(f"no machine{wish} runs jobs", "for the machines and their labels, run: coterie peer list")
-    current = [member for member in matching if member.get("version", "") not in OLDER_RELEASES or _is_away(member)]
-    if not current:
-        names = ", ".join(member["name"] for member in matching)
-        raise UserError(f"the machines that could run this have a release before 0.6.0: {names}", "upgrade one of them")
-    return current
+    return matching
 
 
 def select_machines_with_git(machines: "Sequence[MemberDocument]") -> "list[MemberDocument]":
@@ -55,29 +56,10 @@ def count_slots(machines: "Sequence[MemberDocument]", labels: Sequence[str]) -> 
     return max(1, sum(count_member_slots(member, labels) for member in machines))
 
 
-def name_outdated(machines: "Sequence[MemberDocument]") -> str:
-    """Name the machines that would take a command now, if none of them reads version 2 of its formats."""
-    available = [member for member in machines if member["slots"] and not _is_away(member)] or machines
-    return ", ".join(member["name"] for member in available) if all(map(_is_outdated, available)) else ""
-
-
-def explain_batches(members: "Sequence[MemberDocument]", machines: "Sequence[MemberDocument]") -> str:
-    """Return why a list cannot use the queue, or an empty string."""
-    if own := [member["name"] for member in members if member["state"] == "self" and _is_outdated(member)]:
-        return f"the daemon of {own[0]}, through which the results would be read, has a release before 0.7.0"
-    online = [member for member in machines if not _is_away(member)]
-    names = name_outdated(online)
-    return f"the machines that can run this now have a release before 0.7.0: {names}" if names else ""
-
-
 def can_dispatch(members: "Sequence[MemberDocument]") -> bool:
     return any(
         "work" in member["roles"] and _may_get_slots(member) and not member.get("is_temporary") for member in members
     )
-
-
-def _is_outdated(member: "MemberDocument") -> bool:
-    return member.get("version", "") in RELEASES_WITHOUT_QUEUE
 
 
 def _is_away(member: "MemberDocument") -> bool:

@@ -28,14 +28,12 @@ from coterie.features.exec.send.lists.input_files import InputFiles
 from coterie.features.exec.send.machines import (
     can_dispatch,
     count_slots,
-    explain_batches,
-    name_outdated,
+    require_current_daemon,
     resolve_labels,
     select_machines,
     select_machines_with_git,
 )
 from coterie.features.exec.send.missing_files import warn_about_missing_files
-from coterie.features.exec.send.older_releases import check_release, list_queue_options
 from coterie.features.exec.send.output_paths import find_item_aliases, rewrite_arguments
 from coterie.features.exec.send.standard_input import upload_stdin
 from coterie.features.exec.send.tree import LocalTree, append_to_source
@@ -74,10 +72,9 @@ class Submission:
         template = Template(self._arguments, ItemKind.ROW if options.has_rows else ItemKind.LINE)
         self._aliases = find_item_aliases(template, self.items, options.outputs)
         members = client.members()["members"]
+        require_current_daemon(members)
         labels = resolve_labels(members, options.on)
         machines = select_machines(members, labels, options.on)
-        self._outdated = name_outdated(machines)
-        check_release(options, self._outdated)
         self._has_repository = bool(options.change_option) and os.path.exists(self._tree.root / ".git")
         if self._has_repository:
             machines = select_machines_with_git(machines)
@@ -85,15 +82,10 @@ class Submission:
         self._labels = labels
         self._slots = count_slots(machines, labels)
         self._machine_count = len(machines)
-        self._batch_reason = explain_batches(members, machines)
         self._may_dispatch_anywhere = not can_dispatch(machines)
-        if options.has_items and not self._batch_reason and not can_dispatch(members):
+        if options.has_items and not can_dispatch(members):
             hint = "give a machine that stays a slot: coterie config set slots 1"
             raise UserError("only temporary machines run jobs, and they cannot keep the results of a list", hint)
-        for option in list_queue_options(options, self._files):
-            self.require_queue(option)
-        if self._aliases:
-            self.require_queue("an item with a full path to --output")
         if self._files.outside and options.cron:
             raise UserError("a schedule cannot have files outside the project", "copy them in, or use a volume")
         if self._files.outside and options.change_option:
@@ -142,12 +134,6 @@ class Submission:
     def _select(self, values: Iterable[T]) -> Iterable[T]:
         return values if self._unfinished is None else self._unfinished.select(values)
 
-    def require_queue(self, option: str) -> None:
-        if not self._options.has_items:
-            raise UserError(f"{option} cannot be used to wait for one command", "add --each or --each-file, or omit it")
-        if self._batch_reason:
-            raise UserError(f"{option} cannot be used, because {self._batch_reason}", "upgrade, or omit it")
-
     def _build_invocation(self, secrets: Sequence[str]) -> Invocation:
         options = self._options
         env = read_environment(options.env, options.env_file)
@@ -161,25 +147,24 @@ class Submission:
             outputs=tuple(map(name_output, options.outputs)),
             retries=options.retries,
             timeout_s=options.timeout,
-            rate=options.rate or 0.0,
             has_input_files=bool(self._files.names) and not options.cron,
-            state="" if self._outdated else options.state or "",
+            state=options.state or "",
             has_stdin=options.stdin or options.each_chunk is not None,
             has_rows=options.has_rows,
             aliases=self._aliases,
             has_requirements=self._requirements is not None,
             has_changes=bool(options.change_option),
             has_repository=self._has_repository,
-            can_add=options.can_add and not self._batch_reason,
+            can_add=options.can_add,
             secrets=secrets if options.change_option else (),
         )
 
     def upload(self) -> dict[str, Any]:
-        if not self._options.has_items:
+        if self._options.has_items:
+            text = self._upload_list()
+        else:
             self._pack_source()
             text = self._upload_seed()
-        else:
-            text = self._upload_batches() if self._batch_reason else self._upload_list()
         if self._options.stdin:
             self._uploads.artifacts.update(upload_stdin(self._client, self._uploads.scratch))
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
@@ -240,14 +225,6 @@ class Submission:
             return InputPacker(self._uploads, measure_chunks(self.items))
         return InputPacker(self._uploads, measure_inputs(self._files, self._select(self._files.names)))
 
-    def _upload_batches(self) -> str:
-        """Return the workflow."""
-        from coterie.features.exec.send.batches import upload_batches
-
-        self._pack_source()
-        items = list(self.items)
-        return upload_batches(self._uploads, self._builder, self._options, items, self._files.names, self._slots)
-
     def _pack_source(self) -> set[str]:
         """Return the files of items that are in the source tree although they could travel separately."""
         options = self._options
@@ -278,18 +255,12 @@ class Submission:
         if name:
             seed_named_state(self._client, name, directory if has_seed else None, str(directory))
         elif has_seed:
+            from coterie.features.exec.seed import pack_seed  # slow to import
+
             warn_about_private_seed(directory)
-            self._pack_seed(state)
+            pack_seed(directory, self._uploads.archive)
             self._uploads.add_artifact(SEED_ARTIFACT, self._uploads.archive)
         return text
-
-    def _pack_seed(self, state: str) -> None:
-        from coterie.features.exec.seed import pack_seed  # slow to import
-
-        if self._outdated:
-            self._tree.pack_files(self._uploads.archive, self._tree.list_files(state))
-        else:
-            pack_seed(Path(state), self._uploads.archive)
 
 
 def _refuse_expanded_pattern(options: Options) -> None:

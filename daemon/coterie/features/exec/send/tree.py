@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
-from zipfile import ZipFile
 
 from coterie.cli.render.output import print_message
 from coterie.features.exec.local.delivery_log import read_deliveries
@@ -221,14 +220,6 @@ class LocalTree:
         tracked = run_git_if_repository(self.root / output, "ls-files", "-z") or ""
         return results.difference(f"{output}/{name}" for name in tracked.split("\0"))
 
-    def pack_files(self, path: Path, names: Iterable[str]) -> None:
-        with open_zip(path) as archive:
-            for name in names:
-                try:
-                    archive.write(self.root / name, name)
-                except UnicodeEncodeError:
-                    raise UserError(f"the name {name!a} is not UTF-8", "rename the file") from None
-
 
 def _is_record(path: Path) -> bool:
     """Find the record of another command's `--done`, if that has the usual suffix."""
@@ -245,11 +236,6 @@ def refuse_home(directory: str) -> None:
     target = Path(directory).resolve()
     if contains_home(target):
         raise UserError(f"every machine would get all of {target}", f"name only what the command needs in {directory}")
-
-
-def open_zip(path: Path) -> ZipFile:
-    """Compressing would delay the submission by more than it shortens the transfers, which overlap with the work."""
-    return ZipFile(path, "w", strict_timestamps=False)
 
 
 def append_to_source(tar: Path, files: Iterable[tuple[str, bytes | Path]]) -> None:

@@ -6,9 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute
 from coterie.features.exec.send.tree import LocalTree
-from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 
 if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecLimitsDocument
@@ -32,10 +30,8 @@ class Uploads:
 
     @cached_property
     def blob_bytes_max(self) -> int:
-        with OptionalRoute():
-            limits: ExecLimitsDocument = self.client.get("/v1/exec/limits")
-            return limits["blob_bytes_max"]
-        return DEFAULT_BLOB_BYTES_MAX
+        limits: ExecLimitsDocument = self.client.get("/v1/exec/limits")
+        return limits["blob_bytes_max"]
 
     def add_artifact(self, name: str, path: Path) -> None:
         self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]

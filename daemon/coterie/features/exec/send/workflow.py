@@ -19,6 +19,7 @@ from coterie.generated.steps import (
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import (
     COMMAND_LABEL,
+    FORMATS_LABEL,
     SAVE_AFTER_STOP,
     STATE_ACTION,
     STATE_LABEL,
@@ -46,14 +47,14 @@ class WorkflowBuilder:
     """Empty if the jobs get no lasting `~/.cache`."""
 
     def build_single(self, state: str, has_seed: bool) -> str:
-        """`state` is relative to the source tree. The invocation has it too, unless it is for machines of 0.6.0."""
+        """`state` is relative to the source tree."""
         steps: list[object] = [CHECKOUT, PREPARE_ENGINE]
         if has_seed:  # first, so that a restored save replaces it, and no save has a part of it
-            steps.append(self._build_step("Seed the state", "seed-tree" if self.invocation.state else "seed"))
+            steps.append(self._build_step("Seed the state", "seed-tree"))
         if state:
             steps.append(self._build_state_step(state))
         steps.append(self.build_command("single"))
-        if self.invocation.state:
+        if state:
             store = self._build_step("Store the output so far", "store")
             steps.append({**store, "if": "cancelled() && steps.state.outcome == 'success'"})
         return self.encode({STEP: self.build_job(steps, "exit_code", WARNINGS_OUTPUT, CLEAN_EXIT_OUTPUT)})
@@ -65,10 +66,9 @@ class WorkflowBuilder:
         if self.name:
             inputs["name"] = self.name
         invocation = self.invocation
-        if invocation.state:
-            names = [name for name in invocation.outputs if not is_within(name, [invocation.state])]
-            inputs[OUTPUTS_INPUT] = escape_expressions(json.dumps([f"{invocation.directory}/{name}" for name in names]))
-            inputs[SAVE_AFTER_STOP] = "true"
+        names = [name for name in invocation.outputs if not is_within(name, [invocation.state])]
+        inputs[OUTPUTS_INPUT] = escape_expressions(json.dumps([f"{invocation.directory}/{name}" for name in names]))
+        inputs[SAVE_AFTER_STOP] = "true"
         return {"id": "state", "uses": f"{STATE_ACTION}@v1", "with": inputs}
 
     @property
@@ -88,11 +88,8 @@ class WorkflowBuilder:
         return {**step, "id": "step", "env": secrets | step["env"]}
 
     def build_job(self, steps: list[object], *outputs: str) -> Document:
-        labels = ["self-hosted", *map(sanitize_name, self.labels), STATE_LABEL]
-        if self.invocation.version > 1:
-            labels.append(COMMAND_LABEL)
         return {
-            "runs-on": labels,
+            "runs-on": ["self-hosted", *map(sanitize_name, self.labels), STATE_LABEL, COMMAND_LABEL, FORMATS_LABEL],
             "timeout-minutes": JOB_MINUTES,
             "env": {PROJECT_VARIABLE: self.project},
             "outputs": {name: "${{ steps.step.outputs." + name + " }}" for name in (*outputs, "problem")},

@@ -65,6 +65,8 @@ def _choose_trees(invocation: Invocation) -> type[Trees]:
 def _get_item_kind(invocation: Invocation) -> ItemKind:
     if invocation.has_stdin:
         return ItemKind.CHUNK
+    if invocation.has_basic_placeholders:
+        return ItemKind.BASIC_LINE
     return ItemKind.ROW if invocation.has_rows else ItemKind.LINE
 
 
