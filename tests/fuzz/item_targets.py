@@ -29,16 +29,9 @@ from coterie.features.items.pilot.reports import Reports
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor, _Connection
 from coterie.formats.file_archive import FileEntry
 from coterie.lists.executor_frames import FromExecutor
-from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, write_items, write_plan
-from coterie.lists.records import (
-    Part,
-    Record,
-    Row,
-    decode_row_untrusted,
-    encode_frame,
-    iter_records_untrusted,
-    parse_json_untrusted,
-)
+from coterie.lists.fields import parse_json_untrusted
+from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, VERSION, Item, Plan, write_items, write_plan
+from coterie.lists.records import Part, Record, Row, decode_row_untrusted, encode_frame, iter_records_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
 
@@ -169,7 +162,7 @@ def executor_frame(data: bytes) -> None:
     stream = Replay(messages.FRAME_HEADER.pack(len(data), 0) + data + encode_frame({"type": FromExecutor.DONE}))
     executor = SandboxedExecutor(SimpleNamespace(masker=SimpleNamespace(mask=str)), None, None)
     executor._control = executor._lanes[LEASE.lane] = _Connection(stream, messages.FrameReader(stream))
-    reports = Reports()
+    reports = Reports(VERSION)
     reports.request(LEASE.lane)
     progress = reports.begin(LEASE, [Item("a").encode(), Item("b").encode()])
     try:

@@ -4,15 +4,19 @@ Commands import this module, so it must load quickly.
 """
 
 import json
+import re
 from collections.abc import Iterable
 from dataclasses import asdict, dataclass
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 from zipfile import ZipFile, ZipInfo
 
+from coterie.lists.fields import decode_fields_untrusted, parse_json_untrusted
+from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import DISPATCH_SUFFIX
 
-VERSION: Final = 1
-"""Of the plan, and thereby of the items, the records, the journal and the messages."""
+VERSION: Final = 2
+"""Of the plan, and thereby of the items, the records and the journal. Readers ignore the fields that they do not know,
+so a new field with a default needs no new version."""
 ITEMS_MAX: Final = 1_000_000
 KNOWN_ITEMS_MAX: Final = 10_000_000
 """With those that items have added, whether or not they have run."""
@@ -26,9 +30,10 @@ ITEMS_MEMBER: Final = "items.jsonl"
 KNOWN_MEMBER: Final = "known.bin"
 SCHEDULED_ARCHIVE: Final = "coterie-exec-items/list.zip"
 """The archive of the plan and the items in the source tree of a schedule, whose runs cannot start with artifacts."""
-_REFUSAL_MEMBER: Final = "division.json"
-_REFUSAL: Final = '{"upgrade Coterie to 0.7.0 to read this run": true}'
-"""A client of 0.6.0 looks for batches in that member, and fails with a message that quotes an unknown key."""
+_ITEM_TYPES: Final = {"text": str, "shift": int, "key": str}
+_FILE_TYPES: Final = {"mode": int, "mtime_ns": int, "pieces": list}
+_PIECE_TYPES: Final = {"pack": int, "offset": int, "size": int}
+_KEY: Final = re.compile("([0-9a-f]{2})*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +107,18 @@ class InputFile(NamedTuple):
 
     mode: int
     mtime_ns: int
-    pieces: tuple[Piece, ...] | None
+    pieces: tuple[Piece, ...] | None = None
+
+    def to_json(self) -> dict[str, object]:
+        pieces = None if self.pieces is None else [piece._asdict() for piece in self.pieces]
+        return {**self._asdict(), "pieces": pieces}
+
+    @classmethod
+    def from_json(cls, value: object) -> "InputFile":
+        file = decode_fields_untrusted(value, cls, _FILE_TYPES)
+        if file.pieces is None:
+            return file
+        return file._replace(pieces=tuple(decode_fields_untrusted(each, Piece, _PIECE_TYPES) for each in file.pieces))
 
 
 class Item(NamedTuple):
@@ -115,27 +131,28 @@ class Item(NamedTuple):
 
     def encode(self) -> bytes:
         """Return one line of ASCII, even for a name that is not valid in any encoding."""
-        value: object = self.text if self.file is None else [self.text, *self.file]
+        fields: dict[str, object] = {}
+        if self.file is not None:
+            fields["file"] = self.file.to_json()
         if self.key:
-            value = {"item": value, "shift": self.shift, "key": self.key}
-        return json.dumps(value).encode() + b"\n"
+            fields |= {"shift": self.shift, "key": self.key}
+        return json.dumps({"item": self.text, **fields} if fields else self.text).encode() + b"\n"
 
     @classmethod
     def decode(cls, line: bytes) -> "Item":
-        """Raise ValueError or TypeError if the line is malformed."""
-        value = json.loads(line)
-        if line.startswith(b"{"):
-            key = bytes.fromhex(value.get("key")).hex()
-            return cls._from_json(value.get("item"))._replace(shift=int(value.get("shift")), key=key)
-        return cls._from_json(value)
-
-    @classmethod
-    def _from_json(cls, value: Any) -> "Item":
+        """Raise BadMessage."""
+        value = parse_json_untrusted(line)
         if isinstance(value, str):
             return cls(value)
-        text, mode, mtime_ns, ranges = value
-        pieces = None if ranges is None else tuple(Piece(*map(int, numbers)) for numbers in ranges)
-        return cls(str(text), InputFile(int(mode), int(mtime_ns), pieces))
+        fields = value if isinstance(value, dict) else {"item": value}
+        text = fields.get("item")
+        file = fields.get("file")
+        if isinstance(text, list) and text:  # in version 1, the fields of the file follow its name
+            text, *file = text
+        item = decode_fields_untrusted({**fields, "text": text}, cls, _ITEM_TYPES)
+        if not _KEY.fullmatch(item.key):
+            raise BadMessage("an item has an invalid key")
+        return item if file is None else item._replace(file=InputFile.from_json(file))
 
 
 def write_items(archive: ZipFile, items: Iterable[Item]) -> None:
@@ -151,7 +168,6 @@ def write_known_keys(archive: ZipFile, keys: Iterable[bytes]) -> None:
 
 def write_plan(archive: ZipFile, plan: Plan) -> None:
     archive.writestr(ZipInfo(PLAN_MEMBER), json.dumps(asdict(plan)))  # without the current time
-    archive.writestr(ZipInfo(_REFUSAL_MEMBER), _REFUSAL)
 
 
 def name_list(job: str) -> str:

@@ -35,7 +35,7 @@ class Page(NamedTuple):
 def read_page(source: ListSource, cursor: Cursor, *, follows: bool = False) -> Page:
     frames = iter_frames_untrusted(source.fetch_page(cursor, follows=follows))
     header: dict[str, Any] = next(frames)[0]
-    if header["version"] != VERSION:
+    if header["version"] > VERSION:
         raise UserError("the daemon has a newer release than this command", "use the daemon's own `coterie`")
 
     def is_current(record: Record) -> bool:

@@ -9,9 +9,10 @@ import os
 import re
 import struct
 from collections.abc import Iterator
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, get_origin
 
 from coterie.formats.file_archive import FileEntry
+from coterie.lists.fields import decode_fields_untrusted, parse_json_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import Cid
 
@@ -78,8 +79,15 @@ class Row(NamedTuple):
     is_final: bool = False
     """Whether it has failed, and has asked for no retry."""
     shift: int = 0
+    """How many items before this one a record has removed from the list."""
     key: str = ""
-    """These two are the item's."""
+    """What identifies the item in the record of `--done`."""
+
+    is_positional: bool = False
+    """Whether it is encoded as an array, as in version 1. This is not a field of the encoding.
+
+    Members of 0.7.0 can dispatch and read any list of that version, at any time, so its rows stay in their form.
+    """
 
     @property
     def number(self) -> int:
@@ -94,17 +102,26 @@ class Row(NamedTuple):
     def inline_size(self) -> int:
         return 0 if self.parts else self.stdout_size + sum(entry.size for entry in self.files)
 
-    def to_json(self) -> list[Any]:
+    def to_json(self) -> object:
+        """An object lacks the fields that have their defaults."""
         files = [(entry.name, entry.mode, entry.mtime_ns, entry.size) for entry in self.files]
-        return list(self._replace(files=files) if files else self)  # type: ignore[arg-type]
+        if self.is_positional:
+            return list(self._replace(files=files))[:_POSITIONAL_FIELDS]  # type: ignore[arg-type]
+        fields = {name: value for name, value in zip(_ROW_TYPES, self, strict=False) if value != _DEFAULTS.get(name)}
+        if files:
+            fields["files"] = [dict(zip(_ENTRY_TYPES, entry, strict=True)) for entry in files]
+        if self.parts:
+            fields["parts"] = [part._asdict() for part in self.parts]
+        return fields
 
 
-_ROW_TYPES: Final = (
-    *(int, str, int, str, int, int, int, list, list, int, bool, str, list, str, str),
-    *(str, int, int, bool, bool, int, bool, bool, int, str),
-)
-_ENTRY_TYPES: Final = (str, int, int, int)
-_PART_TYPES: Final = (str, int)
+_DEFAULTS: Final = Row._field_defaults
+_ROW_TYPES: Final[dict[str, type]] = {
+    name: list if get_origin(kind) else kind for name, kind in Row.__annotations__.items() if name != "is_positional"
+}
+_POSITIONAL_FIELDS: Final = 25
+_ENTRY_TYPES: Final = {"name": str, "mode": int, "mtime_ns": int, "size": int}
+_PART_TYPES: Final = {"blob": str, "size": int}
 
 
 class Record(NamedTuple):
@@ -125,13 +142,6 @@ class Record(NamedTuple):
 def encode_frame(value: object, data: bytes = b"") -> bytes:
     text = json.dumps(value).encode()
     return b"".join((FRAME_HEADER.pack(len(text), len(data)), text, data))
-
-
-def parse_json_untrusted(text: bytes) -> Any:
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError):
-        raise BadMessage("a frame is not valid JSON") from None
 
 
 def iter_frames_untrusted(frames: bytes) -> Iterator[tuple[Any, bytes]]:
@@ -163,9 +173,9 @@ def decode_record_untrusted(value: Any, data: bytes) -> Record:
 
 
 def decode_row_untrusted(value: Any) -> Row:
-    row = Row(*_require_types(value, _ROW_TYPES))
-    files = tuple(FileEntry(*_require_types(entry, _ENTRY_TYPES)) for entry in row.files)
-    parts = tuple(Part(*_require_types(part, _PART_TYPES)) for part in row.parts)
+    row = decode_fields_untrusted(value, Row, _ROW_TYPES)
+    files = tuple(decode_fields_untrusted(entry, FileEntry, _ENTRY_TYPES) for entry in row.files)
+    parts = tuple(decode_fields_untrusted(part, Part, _PART_TYPES) for part in row.parts)
     if min(row.position, row.stdout_size, row.stdout_offset, *(entry.size for entry in files)) < 0:
         raise BadMessage("a row has a negative number")
     if not all(map(_can_archive, files)):
@@ -174,7 +184,7 @@ def decode_row_untrusted(value: Any) -> Row:
         raise BadMessage("a row has both an archive and files of its own")
     if not all(type(line) is str and not find_line_problem(line) for line in row.added):
         raise BadMessage("a row adds an invalid item")
-    return row._replace(files=files, parts=parts, added=tuple(row.added))
+    return row._replace(files=files, parts=parts, added=tuple(row.added), is_positional=isinstance(value, list))
 
 
 def find_line_problem(line: str) -> str:
@@ -195,9 +205,3 @@ def _can_archive(entry: FileEntry) -> bool:
     is_valid_name = 0 < len(name) <= NAME_BYTES_MAX and b"\0" not in name and not name.endswith(b"/")
     has_valid_numbers = 0 <= entry.mode < 2**16 and abs(entry.mtime_ns // 10**9) < 2**63
     return is_valid_name and has_valid_numbers and not (entry.is_directory and entry.size)
-
-
-def _require_types(value: Any, types: tuple[type, ...]) -> list[Any]:
-    if not isinstance(value, list) or tuple(map(type, value)) != types:
-        raise BadMessage("a row is malformed")
-    return value

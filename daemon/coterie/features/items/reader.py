@@ -15,7 +15,7 @@ from coterie.features.items.journal.stored import StoredJournals, list_workers
 from coterie.features.items.live_claims import find_live_claim
 from coterie.features.items.messages import LINK_FAILURES, Page, Read
 from coterie.features.items.service import ItemsService
-from coterie.lists.plan import VERSION
+from coterie.features.items.versions import get_list_version
 from coterie.lists.records import Record, encode_frame
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.job_files import Artifact
@@ -61,13 +61,13 @@ class ResultReader:
         try:
             found = await (self._follow if follows else self._read_once)(run, task, cursor)
             if found is None:
-                return encode_frame({"version": VERSION, "is_empty": True})
+                return encode_frame({"version": get_list_version(run, task), "is_empty": True})
             excerpt = found.excerpt
             frames = found.tail if excerpt.segment is None else await self._read_segment(run, excerpt.segment, excerpt)
         except BadMessage as error:
             raise UserError(f"the run's output is damaged: {error}", f"run it again: coterie rerun {run.id}") from None
         header = {
-            "version": VERSION,
+            "version": get_list_version(run, task),
             "is_empty": False,
             "cursor": asdict(excerpt.cursor),
             "is_last": excerpt.is_last,
@@ -186,7 +186,7 @@ class ResultReader:
         return await self.journals.run_blobs.blobs.materialize(Cid(blob))
 
     async def list_artifacts(self, run: Run, task: str) -> list[Artifact]:
-        """Present the blobs of a finished list as the files of batches, which programs for release 0.6.0 download."""
+        """Present the blobs of a finished list under the names of artifacts that the manual documents."""
         manifest = self.journals.find_manifest(run, task)
         if manifest is None:
             return []

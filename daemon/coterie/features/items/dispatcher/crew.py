@@ -78,7 +78,7 @@ class Crew:
     ) -> Iterator[tuple[PeerId, str]]:
         for peer in idle:
             if not self.node.capacity.offers(peer, pilots[0].labels):
-                yield peer, "it has a release before 0.7.0"
+                yield peer, "it runs 0.7, and needs an upgrade"
             elif now - self._idle_since.get(peer, now) >= DECLINED_S:
                 reason = self._find_release_reason(pilots, peer) if has_spare else "the run has no spare job for it"
                 if reason:

@@ -141,7 +141,7 @@ def _decode_plan(data: bytes) -> Plan:
         plan = _PLAN.validate_json(data)
     except ValidationError:
         raise BadMessage("its plan is malformed") from None
-    if plan.version != VERSION:
+    if not 1 <= plan.version <= VERSION:
         raise BadMessage("it was submitted by a newer release of Coterie; upgrade this machine")
     is_valid = (
         0 <= plan.pending <= plan.total <= min(KNOWN_ITEMS_MAX, ITEMS_MAX + plan.pending)

@@ -5,14 +5,14 @@ import zlib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final
 from zipfile import BadZipFile, ZipFile, ZipInfo
 
 from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.cluster.repair.local_files import BlobCid
 from coterie.formats.map_progress import ErrorGroup, FailedItem, MachineShare
-from coterie.lists.plan import KNOWN_ITEMS_MAX
+from coterie.lists.plan import KNOWN_ITEMS_MAX, VERSION
 from coterie.lists.records import Row
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
@@ -104,7 +104,8 @@ class Manifest:
     """The artifact with the list. A rerun of the job that has computed it makes the results worthless."""
     has_json_items: bool = False
     has_outputs: bool = False
-    version: Literal[1] = 1
+    version: Annotated[int, Field(ge=1, le=VERSION)] = 1
+    """That of the plan."""
 
     def encode(self) -> bytes:
         return _MANIFEST.dump_json(self)

@@ -1,7 +1,7 @@
 """Packs records into a zip file, and unpacks them again.
 
-A segment has the layout of a batch's files in release 0.6.0, so programs can still download it as such an artifact. Its
-rows are in the order of their commits, and its outputs in the order of the list.
+A segment has the layout of an item's archive, so programs can download either as an artifact. Its rows are in the order
+of their commits, and its outputs in the order of the list.
 """
 
 import io
@@ -14,14 +14,8 @@ from typing import IO, Final
 from zipfile import BadZipFile, ZipFile, ZipInfo
 
 from coterie.formats.file_archive import add_entry, add_member, escape_name, iter_entries
-from coterie.lists.records import (
-    FAILED_STDOUT_MEMBER,
-    STDOUT_MEMBER,
-    Record,
-    Row,
-    decode_row_untrusted,
-    parse_json_untrusted,
-)
+from coterie.lists.fields import parse_json_untrusted
+from coterie.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, Record, Row, decode_row_untrusted
 from coterie_protocols.errors import BadMessage
 
 ROWS_MEMBER: Final = "rows.json"

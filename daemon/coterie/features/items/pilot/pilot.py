@@ -30,6 +30,7 @@ from coterie.features.items.pilot.executor import CannotStartItems, Executor, Ex
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.pilot.slots import LentSlots, Permit, SlotPool, Tenant
 from coterie.features.items.service import ItemsService
+from coterie.features.items.versions import get_list_version
 from coterie.lists.plan import Item
 from coterie.lists.records import Record, Row
 from coterie.system.changes import ChangeNotifier
@@ -101,7 +102,7 @@ class Pilot:
         self._assignment = assignment
         self._executor = executor
         self._mask = mask
-        self._reports = Reports()
+        self._reports = Reports(get_list_version(assignment.run, assignment.dispatcher))
         self._answers: dict[int, _Answer] = {}
         self._lanes: list[_Lane] = []
         self._running: set[int] = set()

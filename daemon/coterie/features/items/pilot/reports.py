@@ -33,9 +33,13 @@ class _Sent:
 
 
 class Reports:
-    """Messages go to `outbox`. While there is no stream, nobody reads it, and `replay` then fills a new one."""
+    """Messages go to `outbox`. While there is no stream, nobody reads it, and `replay` then fills a new one.
 
-    def __init__(self) -> None:
+    `version` is that of the list.
+    """
+
+    def __init__(self, version: int) -> None:
+        self._is_positional = version == 1
         self.outbox = Outbox()
         self.requests: dict[int, Request] = {}
         """The unanswered ones, by their numbers."""
@@ -75,7 +79,8 @@ class Reports:
             progress.retries,
             progress.is_cut_short,
         )
-        data = b"".join(record.encode() for record in progress.records)
+        records = (Record(row._replace(is_positional=self._is_positional), data) for row, data in progress.records)
+        data = b"".join(record.encode() for record in records)
         self._uncommitted.append(_Sent(lease, report, data))
         self.outbox.put(report, data)
         progress.verdicts = {}

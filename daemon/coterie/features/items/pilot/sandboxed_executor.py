@@ -18,16 +18,9 @@ from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKill
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, ToExecutor
+from coterie.lists.fields import parse_json_untrusted
 from coterie.lists.plan import Item, Piece, name_pack
-from coterie.lists.records import (
-    Part,
-    Record,
-    Row,
-    decode_record_untrusted,
-    decode_row_untrusted,
-    encode_frame,
-    parse_json_untrusted,
-)
+from coterie.lists.records import Part, Record, Row, decode_record_untrusted, decode_row_untrusted, encode_frame
 from coterie.system.disk import mark_used
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.names import Cid
