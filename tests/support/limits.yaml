@@ -33,8 +33,7 @@ Job state:
   coterie.settings.volumes_setting:VOLUMES_MAX: Volumes of a machine
 
 Distributed maps and `coterie exec`:
-  coterie.engine.distributed.division:BATCHES_MAX: Batches of a map that does not run from a queue
-  coterie.engine.distributed.division:PARALLEL_MAX: Items that a batch runs at the same time
+  coterie.engine.distributed.job_engine:PARALLEL_MAX: Inner items of a map of maps that run at once for one outer item
   coterie.lists.plan:ITEMS_MAX: Items of `coterie exec` and `Client.map`
   coterie.features.exec.send.items:LIST_BYTES_MAX: Size of the list of `--each`
   coterie.features.exec.send.items:ITEM_BYTES_MAX: Size of one item

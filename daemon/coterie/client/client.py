@@ -168,7 +168,7 @@ class Client:
 
         - `cron`: one or more cron expressions (required).
         - `timezone`: the time zone of `cron`. The default is UTC.
-        - `placement`: "run" (default) on one machine, or "job" with each step and batch on any machine.
+        - `placement`: "run" (default) on one machine, or "job" with each step and item on any machine.
         - `runs_on`: the labels that a machine needs. By default, placement "run" uses this machine.
         - `python`: the interpreter. The default is the current one on this machine, and otherwise the daemon's.
         - `env`: environment variables for the steps. Pass secrets as {"DB_PASSWORD": "${{ secrets.DB_PASSWORD }}"}.

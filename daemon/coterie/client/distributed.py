@@ -32,15 +32,14 @@ def submit_distributed(
     `on_warning` is called for each file excluded from the tree. `sender` has prepared the workflow, if anything has.
     Raise InvalidWorkflow, or a UserError that lists the features that a distributed run does not support.
     """
-    from coterie.client.distribution import OLDER_NOTE, choose_distribution
+    from coterie.client.distribution import choose_distribution
     from coterie.client.sending import Sender
     from coterie.engine.distributed.document import plan_distribution
     from coterie.engine.planning.spec_document import spec_from_json
 
     sender = sender or Sender(calls)
     distribution = choose_distribution(calls, prepared, placement, sender=sender, care=care)
-    if distribution is not None and distribution.options.queue is not None:
-        prepared.add_checksums()
+    prepared.add_checksums()
     spec = spec_from_json(prepared.document)  # functions are referenced by import path
     with_source = with_source and prepared.root is not None
     plan = plan_distribution(spec, inputs, placement=placement, source=with_source, distribution=distribution)
@@ -48,8 +47,7 @@ def submit_distributed(
     run = submit_plan(
         calls, prepared, plan, sender, with_source=with_source, priority=priority, on_warning=on_warning, care=care
     )
-    notes = plan.notes if distribution else (*plan.notes, OLDER_NOTE)
-    return Run(calls, run, spec, placement, notes, prepared.returned)
+    return Run(calls, run, spec, placement, plan.notes, prepared.returned)
 
 
 def submit_plan(
@@ -64,14 +62,13 @@ def submit_plan(
     care: str = "normal",
 ) -> RunDocument:
     from coterie.engine.distributed.document import EVENT
-    from coterie.engine.distributed.payload import KEY, SCHEMA_WITH_QUEUE
+    from coterie.engine.distributed.payload import KEY
     from coterie.engine.functions.messages import encode_json_bytes
 
     payload = dict(plan.payload[KEY])
-    if payload["schema"] == SCHEMA_WITH_QUEUE:
-        document = encode_json_bytes(payload["workflow"])
-        if len(document) > INLINE_WORKFLOW_BYTES_MAX:
-            payload["workflow"] = sender.store.put_json(document)
+    document = encode_json_bytes(payload["workflow"])
+    if len(document) > INLINE_WORKFLOW_BYTES_MAX:
+        payload["workflow"] = sender.store.put_json(document)
     sender.store.close()
     request: Document = {
         "file": f"{prepared.spec.id}.yml",

@@ -2,7 +2,7 @@
 
 import json
 import sys
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.client.calls.client import Client
@@ -18,18 +18,11 @@ from coterie.engine.handle import Handle
 from coterie.engine.nested_handles import find_handles
 from coterie.formats.documents import MemberDocument
 from coterie.formats.generated_steps import name_project
-from coterie.formats.nested_steps import iter_all_steps
-from coterie.formats.releases import OLDER_RELEASES, RELEASES_WITHOUT_QUEUE
 
 if TYPE_CHECKING:
     from coterie.client.sending import Sender
 
-OLDER_NOTE: Final = (
-    "until its machines run release 0.6, each map is one job, results must be small, and the workflow's modules cannot "
-    "use File, or runs_on and batch_size in @task"
-)
 RETURNS_CHARS_MAX: Final = 1024
-_UPGRADE_HINT: Final = "upgrade this machine and one that can run its steps; see `coterie peer list`"
 
 
 def choose_distribution(
@@ -40,41 +33,26 @@ def choose_distribution(
     *,
     sender: "Sender | None" = None,
     care: str = "normal",
-    reason: str = "",
-) -> Distribution | None:
-    """Return None if the run depends on a machine with a release before 0.6. `labels` apply to all its jobs.
+) -> Distribution:
+    """`labels` apply to all jobs of the run.
 
-    `reason` names what needs release 0.7, if the caller knows of something. Raise UserError if the machines lack what
-    the workflow needs, or if its requirements cannot be read.
+    Raise UserError if the machines lack what the workflow needs, or if its requirements cannot be read.
     """
     members = calls.members()["members"]
-    steps = prepared.spec.steps
-    parts = [steps] if placement == "run" else [[step] for step in steps]
-    jobs = {(*labels, *list_labels(part)) for part in parts}
-    reason = reason or _explain_need_for_queue(prepared, sender)
-    usable = _select_release(members, jobs, RELEASES_WITHOUT_QUEUE)
-    queue = None if usable is None else QueueOptions(is_at_most_once=care == "at-most-once")
-    if usable is None and reason:
-        raise NotDistributableError(f"{reason} needs release 0.7", _UPGRADE_HINT)
-    if usable is None:
-        usable = _select_release(members, jobs, OLDER_RELEASES)
-    if usable is None:
-        if _needs_current_release(prepared):
-            problem = f"{prepared.spec.id} uses `rate` or `requirements`, which need release 0.6"
-            raise NotDistributableError(problem, _UPGRADE_HINT)
-        return None
     python_labels = sender.labels if sender else []
     if python_labels:
-        _require_same_python(usable, jobs, python_labels)
+        steps = prepared.spec.steps
+        parts = [steps] if placement == "run" else [[step] for step in steps]
+        _require_same_python(members, {(*labels, *list_labels(part)) for part in parts}, python_labels)
 
     def list_slots(job_labels: Sequence[str]) -> list[int]:
-        return [count_member_slots(member, [*labels, *python_labels, *job_labels]) for member in usable]
+        return [count_member_slots(member, [*labels, *python_labels, *job_labels]) for member in members]
 
     options = RunOptions(
         requirements=read_requirements(prepared.requirements, prepared.tree),
         returned_steps=sorted({handle.step for handle in find_handles([prepared.returned])}),
         returns=_encode_value_of(prepared, placement),
-        queue=queue,
+        queue=QueueOptions(is_at_most_once=care == "at-most-once"),
     )
     return Distribution(
         lambda job_labels: sum(list_slots(job_labels)),
@@ -83,28 +61,6 @@ def choose_distribution(
         lambda job_labels: sum(map(bool, list_slots(job_labels))),
         python_labels,
     )
-
-
-def _select_release(
-    members: Sequence[MemberDocument], jobs: Iterable[Sequence[str]], older: Container[str]
-) -> list[MemberDocument] | None:
-    """Return the machines with a later release, or None if this one is not among them or a job needs another."""
-    selected = [member for member in members if member.get("version", "") not in older]
-
-    def can_run(machines: Sequence[MemberDocument], labels: Sequence[str]) -> bool:
-        return any(count_member_slots(member, labels) for member in machines)
-
-    has_daemon = any(member["state"] == "self" for member in selected)
-    is_enough = all(can_run(selected, labels) or not can_run(members, labels) for labels in jobs)
-    return selected if has_daemon and is_enough else None
-
-
-def _explain_need_for_queue(prepared: PreparedWorkflow, sender: "Sender | None") -> str:
-    if any("host_rate" in step for step in iter_all_steps(prepared.document["steps"])):
-        return "`host_rate`"
-    if sender is not None and sender.pickler.has_code:
-        return "a function or a class that cannot be imported"
-    return "an argument of this size" if sender is not None and sender.store.pack_count else ""
 
 
 def _require_same_python(members: Sequence[MemberDocument], jobs: Iterable[Sequence[str]], python: list[str]) -> None:
@@ -120,10 +76,6 @@ def _require_same_python(members: Sequence[MemberDocument], jobs: Iterable[Seque
                 "run only with the same minor version of Python",
                 "move them to the top level of a module, or use the machines' Python; see `coterie peer list`",
             )
-
-
-def _needs_current_release(prepared: PreparedWorkflow) -> bool:
-    return bool(prepared.requirements) or any("rate" in step for step in iter_all_steps(prepared.document["steps"]))
 
 
 def _encode_value_of(prepared: PreparedWorkflow, placement: Placement) -> str:

@@ -229,5 +229,5 @@ class Run:
         """Yield a step's log lines from the machine that ran it. With `follow`, continue until the step ends."""
         parts = {job for entry in self.document.get("maps", ()) if entry["id"] == step for job in entry["parts"]}
         ended = [job["id"] for job in self.document["jobs"] if job["id"] in parts and job["log"]]
-        batches = (line for job in ended for line in self.logs(job))
-        return chain(batches, iter_lines(self._calls.log(self.id, step, attempt, follow)))
+        earlier = (line for job in ended for line in self.logs(job))
+        return chain(earlier, iter_lines(self._calls.log(self.id, step, attempt, follow)))

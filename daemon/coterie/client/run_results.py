@@ -13,9 +13,10 @@ from typing import Any, Literal
 from coterie.client.calls.client import Client
 from coterie.client.list_source import DaemonList
 from coterie.client.received_values import ValueReceiver
-from coterie.engine.distributed.stored_results import RESULT_MEMBER, RETURNED_ARTIFACT, StoredMap
+from coterie.engine.distributed.stored_results import RESULT_MEMBER, RETURNED_ARTIFACT
 from coterie.engine.functions.archives import Archives
 from coterie.engine.queue.item_results import UNFINISHED, iter_results
+from coterie.lists.batches import iter_batches
 from coterie.lists.plan import ITEMS_MEMBER, Item, name_list
 from coterie_protocols.errors import UserError
 
@@ -52,16 +53,15 @@ class ResultReader:
     def read_returned(self) -> Mapping[str, Any]:
         """Return the results that the workflow returns, by step, if one job has run all steps."""
         if RETURNED_ARTIFACT not in self._list_artifacts():
-            raise UserError("the run has not stored the workflow's value", "run it on a machine with release 0.6")
+            raise UserError("the run has not stored the workflow's value", "submit or register the workflow again")
         return dict(self.read_result({"artifact": RETURNED_ARTIFACT}))
 
     def read_items(self, step: str, dispatcher: str | None) -> Iterator[ItemResult]:
-        """`dispatcher` is the job of a map that runs from a queue."""
-        stored = StoredMap(self.archives, step)
+        """`dispatcher` is None for a map that an earlier release has run in batches."""
         artifacts = self._list_artifacts()
-        if stored.items_artifact not in artifacts:
+        if name_list(step) not in artifacts:
             raise UserError(f"the run has no items for {step!r}", "name a map that has started, with placement 'job'")
-        return self._read_batches(stored, artifacts) if dispatcher is None else self._read_queue(dispatcher)
+        return self._read_batches(step, artifacts) if dispatcher is None else self._read_queue(dispatcher)
 
     def _read_queue(self, dispatcher: str) -> Iterator[ItemResult]:
         lines = self.archives.read(name_list(dispatcher), ITEMS_MEMBER).splitlines()
@@ -74,12 +74,11 @@ class ResultReader:
             else:
                 yield ItemResult(index, item, "completed", self._convert(json.loads(data)), "")
 
-    def _read_batches(self, stored: StoredMap, artifacts: set[str]) -> Iterator[ItemResult]:
-        batches = range(len(stored.read_division().sizes))
-        inputs = (item for batch in batches for item in stored.read_items(batch))
-        for item, row in zip(inputs, stored.read_rows(artifacts), strict=True):
-            state = "failed" if row.state == "tolerated" else row.state
-            yield ItemResult(row.index, self._convert(item), state, self._convert(row.result), row.error)
+    def _read_batches(self, step: str, artifacts: set[str]) -> Iterator[ItemResult]:
+        for batch in iter_batches(step, artifacts, self.archives.read):
+            for item, row in zip(batch.items, batch.rows, strict=True):
+                state = "failed" if row.state == "tolerated" else row.state
+                yield ItemResult(row.index, self._convert(item), state, self._convert(row.result), row.error)
 
     def _convert(self, document: Any) -> Any:
         return self._receiver.to_json(document)

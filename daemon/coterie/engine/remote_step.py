@@ -18,7 +18,7 @@ import anyio
 
 from coterie.engine.distributed.job import JobAssignment, StepReport, read_assignment
 from coterie.engine.distributed.job_engine import run_step, run_workflow
-from coterie.engine.distributed.maps import divide_items, gather_results, run_batch
+from coterie.engine.distributed.maps import gather_results, list_items
 from coterie.engine.distributed.payload import WORKFLOW_JOB_ID
 from coterie.engine.distributed.stored_results import store_result
 from coterie.engine.functions.archives import store_files
@@ -82,9 +82,7 @@ async def _execute(work: JobAssignment) -> StepReport:
 async def _run_role(work: JobAssignment) -> StepReport:
     match work.role:
         case "divide":
-            return await divide_items(work)
-        case "batch":
-            return await run_batch(work)
+            return await list_items(work)
         case "gather":
             return gather_results(work)
         case _ if not work.step:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from prometheus_client.registry import Collector
 
-from coterie.actions.runner.jobs.feature_actions import FeatureAction, OpenNamedDirectory, SavedParts, StateReader
+from coterie.actions.runner.jobs.feature_actions import FeatureAction, OpenNamedDirectory, SavedParts
 from coterie.actions.runner.jobs.job_runner import JobRunner
 from coterie.actions.runner.plans import RunPlanCache
 from coterie.actions.runner.runner import FindDaemonTask
@@ -64,7 +64,6 @@ class Extensions(ApiExtensions):
     actions: dict[str, FeatureAction] = field(default_factory=dict[str, FeatureAction])
     """The implementations of actions that `runner/built_in` only declares."""
     stores: list[FeatureStore] = field(default_factory=list[FeatureStore])
-    state_readers: list[StateReader] = field(default_factory=list[StateReader])
     map_summaries: list[MapSummary] = field(default_factory=list[MapSummary])
     save_openers: list[OpenSaves] = field(default_factory=list[OpenSaves])
     state_openers: list[OpenNamedDirectory] = field(default_factory=list[OpenNamedDirectory])

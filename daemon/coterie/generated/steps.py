@@ -2,17 +2,13 @@
 
 from typing import Final
 
-from coterie_protocols.names import ENGINE_ACTION, STATE_ACTION
+from coterie_protocols.names import ENGINE_ACTION
 
 STATE_DIR: Final = "coterie-state"
-"""The directory in RUNNER_TEMP with the journal of a batch, and with the files that a job's tasks return."""
+"""The directory in RUNNER_TEMP with the files that a job's tasks return."""
 
 SAVE_INTERVAL: Final = "20s"
-"""With the time that a save takes, this bounds the finished work that a lost batch repeats."""
-SAVE_JOURNAL: Final = {
-    "uses": f"{STATE_ACTION}@v1",
-    "with": {"path": "${{ runner.temp }}/" + STATE_DIR, "every": SAVE_INTERVAL},
-}
+"""With the time that a save takes, this bounds the finished work that a lost command repeats."""
 PREPARE_ENGINE: Final = {"name": "Prepare the engine", "uses": f"{ENGINE_ACTION}@v1"}
 
 

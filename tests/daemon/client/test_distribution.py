@@ -1,4 +1,4 @@
-"""A distributed run uses what the releases of its machines offer."""
+"""A distributed run has the newest formats, whichever releases its machines have."""
 
 import json
 from types import SimpleNamespace
@@ -11,7 +11,6 @@ from coterie.client.request import prepare
 from coterie.client.sending import Sender
 from coterie.engine.distributed.document import plan_distribution
 from coterie.engine.planning.spec_document import spec_from_json
-from coterie_protocols.errors import UserError
 
 
 def plan(mapped, own: str, *others: str):
@@ -30,26 +29,8 @@ def plan(mapped, own: str, *others: str):
     )
 
 
-def test_a_map_runs_from_a_queue_that_no_older_machine_joins() -> None:
-    jobs = json.loads(plan(task(abs), "0.7", "0.6", "0.7").text)["jobs"]
+@pytest.mark.parametrize("labels", [[], ["0.7"]])
+def test_a_map_runs_from_a_queue_that_no_older_machine_joins(labels) -> None:
+    jobs = json.loads(plan(task(runs_on=labels)(abs), "0.8", "0.7", "0.8").text)["jobs"]
     assert list(jobs) == ["abs--items", "abs--dispatch", "abs--batch", "abs"]
-    assert all("coterie-0.7" in job["runs-on"] for job in jobs.values())
-
-
-@pytest.mark.parametrize(
-    ("labels", "versions"), [([], ("0.7", "0.6")), ([], ("0.6", "0.7")), (["0.6"], ("0.7", "0.6", "0.7"))]
-)
-def test_a_run_that_needs_an_older_machine_has_only_what_that_knows(labels, versions) -> None:
-    planned = plan(task(runs_on=labels)(abs), *versions)
-    assert "coterie-0.7" not in planned.text
-    assert list(json.loads(planned.text)["jobs"]) == ["abs--items", "abs--batch", "abs"]
-    assert planned.payload["coterie"]["schema"] == "coterie.spread/3"
-    assert set(planned.payload["coterie"]["options"]) == {"requirements", "returned_steps", "returns", "maps"}
-
-
-@pytest.mark.parametrize(
-    ("mapped", "cause"), [(task(host_rate="1/s")(abs), "host_rate"), (task(lambda item: item), "cannot be imported")]
-)
-def test_what_an_older_machine_would_get_wrong_is_refused(mapped, cause: str) -> None:
-    with pytest.raises(UserError, match=f"{cause}.* needs release 0.7"):
-        plan(mapped, "0.7", "0.6")
+    assert all("coterie-0.8" in job["runs-on"] for job in jobs.values())

@@ -20,7 +20,7 @@ from coterie.engine.distributed.document import (
     plan_distribution,
 )
 from coterie.engine.distributed.job import NeededJob, build_initial_rows, extract_step_workflow
-from coterie.engine.distributed.job_builder import JOB_TIMEOUT_MINUTES
+from coterie.engine.distributed.job_builder import JOB_TIMEOUT_MINUTES, RELEASE_LABELS
 from coterie.engine.distributed.payload import find_required_steps, read_payload
 from coterie.engine.files.reader import read_workflow_text
 from coterie.engine.journal.port import StepRow
@@ -93,21 +93,25 @@ def value(id_: str, *needs: str, **changed: Any) -> StepSpec:
 
 def test_each_step_is_a_job_that_waits_for_what_it_reads() -> None:
     jobs = plan_jobs(etl(), source=True)
-    assert {id_: job.needs for id_, job in jobs.items()} == {
+    assert {id_.partition(" ")[0]: job.needs for id_, job in jobs.items()} == {
         "fetch": (),
         "size": ("fetch",),
-        "square": ("fetch", "size"),
+        "square--items": ("fetch", "size"),
+        "square--dispatch": ("square--items",),
+        "square--batch": ("square--items", "fetch", "size"),
+        "square": ("square--items", "square--dispatch"),
         "nothing": ("size",),
         "report": ("square", "nothing", "fetch"),
         "outputs": ("report",),
     }
+    jobs = {id_: job for id_, job in jobs.items() if not id_.startswith("square")}
     for id_, job in jobs.items():
-        checkout, step = job.steps
+        checkout, _, step = job.steps
         assert checkout.uses == "actions/checkout@v4"
         assert step.env == {"COTERIE_STEP": id_}
-        assert set(job.outputs) == {"state", "arm", "result", "value", "error"}
-        assert (job.labels, job.timeout_minutes) == (("self-hosted",), JOB_TIMEOUT_MINUTES)
-    assert len({job.steps[1].run for job in jobs.values()}) == 1
+        assert set(job.outputs) == {"state", "arm", "result", "value", "error", "artifact", "returns", "warnings"}
+        assert (job.labels, job.timeout_minutes) == (("self-hosted", *RELEASE_LABELS), JOB_TIMEOUT_MINUTES)
+    assert len({job.steps[-1].run for job in jobs.values()}) == 1
 
 
 def test_user_text_is_never_evaluated_by_a_shell_or_expression() -> None:
@@ -176,7 +180,7 @@ def test_placement_run_is_one_job() -> None:
     spec = replace(etl(), max_parallel=3, fail_fast=True, timeout_s=60.0)
     distribution = plan_distribution(spec, {}, placement="run", source=True)
     (job,) = plan_as_daemon(distribution).jobs
-    assert (job.id, job.needs, job.steps[1].env, distribution.notes) == ("workflow", (), {}, ())
+    assert (job.id, job.needs, job.steps[-1].env, distribution.notes) == ("workflow", (), {}, ())
     received, _, _ = read_payload(distribution.payload)
     assert (received.outputs, received.max_parallel, received.timeout_s) == (spec.outputs, 3, 60.0)
 
@@ -384,9 +388,9 @@ def test_reports_all_reasons_at_once() -> None:
 def test_step_resources_become_labels() -> None:
     spec = flow(value("a", resources={"cpu": 0.5, "memory": 400.0 * 2**20}), value("b", resources={"cpu": 2, "gpu": 1}))
     jobs = json.loads(plan_distribution(spec, {}, placement="job", source=False).text)["jobs"]
-    assert jobs["a"]["runs-on"] == ["self-hosted", "cpu-0.5", "memory-400mb"]
+    assert jobs["a"]["runs-on"] == ["self-hosted", "cpu-0.5", "memory-400mb", *RELEASE_LABELS]
     [job] = json.loads(plan_distribution(spec, {}, placement="run", source=False).text)["jobs"].values()
-    assert job["runs-on"] == ["self-hosted", "cpu-2", "memory-400mb", "gpu"]
+    assert job["runs-on"] == ["self-hosted", "cpu-2", "memory-400mb", "gpu", *RELEASE_LABELS]
 
 
 def test_ignored_options_are_reported() -> None:
@@ -416,6 +420,7 @@ def test_invalid_workflow_is_rejected_before_submission() -> None:
         ([], "not contain an engine workflow"),
         ({}, "not contain an engine workflow"),
         ({"coterie": {"schema": "coterie.spread/9"}}, "the same version"),
+        ({"coterie": {"schema": "coterie.spread/3", "options": {"maps": {"a": {}}}}}, "has batches"),
     ],
 )
 def test_rejects_unknown_payloads(event: object, reported: str) -> None:

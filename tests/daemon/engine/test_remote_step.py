@@ -168,7 +168,10 @@ SKIPPED: Mapping[str, Any] = {"result": "skipped", "outputs": {}}
 @pytest.mark.slow
 def test_steps_pass_results_through_job_outputs(etl: Job) -> None:
     fetch = etl.run("fetch")
-    assert (fetch.code, fetch.outputs) == (0, {"state": "completed", "arm": "", "result": "[0,1,2]", "error": ""})
+    assert (fetch.code, fetch.outputs) == (
+        0,
+        {"state": "completed", "arm": "", "result": "[0,1,2]", "error": "", "returns": ""},
+    )
     assert fetch.lines[0] == "fetch bafyrun 1 0 bafyrun/fetch"
     assert fetch.lines[-1] == "fetch bafyrun 2 1 bafyrun/fetch"
     assert "ConnectionError: refused: 100% ::of:: the time" in fetch.lines
@@ -217,9 +220,13 @@ def test_failure_is_reported_with_its_class(etl: Job) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fits", "chars", "bytes", "object"])
-def test_oversized_or_unserializable_result_fails(tmp_path: Path, kind: str) -> None:
+def test_oversized_or_unserializable_result_fails_in_a_schedule_of_the_first_format(tmp_path: Path, kind: str) -> None:
     config = {"function": "etl:large", "args": [kind]}
-    outcome = Job(tmp_path, WorkflowSpec("w", steps=(StepSpec("large", "process", config=config),))).run("large")
+    job = Job(tmp_path, WorkflowSpec("w", steps=(StepSpec("large", "process", config=config),)))
+    payload = json.loads((tmp_path / "event.json").read_text())["coterie"]
+    stored = {"schema": "coterie.spread/1", "workflow": payload["workflow"], "inputs": {}}
+    (tmp_path / "event.json").write_text(json.dumps({"coterie": stored}))
+    outcome = job.run("large")
     match kind:
         case "fits":
             assert (outcome.code, len(outcome.outputs["result"])) == (0, OUTPUT_CHARS_MAX)
@@ -232,7 +239,7 @@ def test_oversized_or_unserializable_result_fails(tmp_path: Path, kind: str) -> 
                 f"job outputs are limited to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes)"
                 in outcome.lines[-1]
             )
-            assert "release 0.6" in outcome.lines[-1]
+            assert "register the workflow again" in outcome.lines[-1]
 
 
 @pytest.mark.slow

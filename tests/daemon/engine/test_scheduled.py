@@ -49,7 +49,7 @@ def test_schedules_and_labels_are_planned() -> None:
     schedules = [pair for trigger in plan.triggers for pair in trigger.schedules]
     assert schedules == [("0 3 * * *", "Europe/Berlin"), ("30 12 * * 1-5", "Europe/Berlin")]
     (job,) = plan_workflow("etl.yml", text, event="schedule").jobs
-    assert job.labels == ("self-hosted", "gpu")
+    assert job.labels == ("self-hosted", "gpu", "coterie-0.6", "coterie-0.7", "coterie-0.8")
 
 
 def test_secrets_reach_the_steps_by_variables() -> None:

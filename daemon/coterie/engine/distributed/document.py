@@ -2,11 +2,11 @@
 
 import json
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from itertools import product
 from typing import Final
 
-from coterie.engine.distributed.checks import Placement, check_distributable, list_caveats
-from coterie.engine.distributed.division import BATCHES_MAX, MapLimits
+from coterie.engine.distributed.checks import NotDistributableError, Placement, check_distributable, list_caveats
 from coterie.engine.distributed.job_builder import Job, JobBuilder, list_labels
 from coterie.engine.distributed.payload import (
     WORKFLOW_JOB_ID,
@@ -35,13 +35,13 @@ OUTPUTS_JOB_ID: Final = "outputs"
 
 @dataclass(frozen=True, slots=True)
 class Distribution:
-    """The options of a run whose jobs need release 0.6.
+    """The options of a run, and the machines that could run it.
 
     `count_slots` returns the number of jobs with certain labels that can run at once. For the rest, see `RunOptions`.
     """
 
-    count_slots: Callable[[Sequence[str]], int]
-    options: RunOptions
+    count_slots: Callable[[Sequence[str]], int] = lambda _: 1
+    options: RunOptions = field(default_factory=RunOptions)
     project: str = ""
     """The value of PROJECT_VARIABLE."""
     count_machines: Callable[[Sequence[str]], int] = lambda _: 1
@@ -52,6 +52,9 @@ class Distribution:
         labels = list_labels([step])
         slots = max(1, self.count_slots(labels))
         return Fleet(max(1, self.count_machines(labels)), slots, reserves=bool(parse_request(labels)))
+
+
+ONE_SLOT: Final = Distribution()
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,11 +75,10 @@ def plan_distribution(
     *,
     placement: Placement,
     source: bool,
-    distribution: Distribution | None = None,
+    distribution: Distribution = ONE_SLOT,
 ) -> DistributedPlan:
     """Translate a workflow into a run with one job per step or, with placement `run`, a single job.
 
-    Without a `distribution`, every release can run the jobs: maps are not divided, and results must be small.
     If `source` is true, the jobs check out the submitted source tree. Raise InvalidWorkflow, BadInputs, or
     NotDistributableError listing all features that distributed runs do not support.
     """
@@ -86,27 +88,22 @@ def plan_distribution(
         raise InvalidSpec(problems)
     resolved_inputs = validate_inputs(spec, inputs)
     check_distributable(spec, placement)
-    caveats = list_caveats(spec, placement)
     full_spec = spec if placement == "run" else add_outputs_step(spec)
-    builder = JobBuilder(full_spec, source, None)
-    if distribution is not None:
-        builder = JobBuilder(full_spec, source, distribution.options, distribution.project, distribution.labels)
-    if distribution is not None and placement == "job":
-        builder, undivided = _plan_maps(builder, distribution)
-        caveats += tuple(f"the map {id_} is one job: use fewer steps, or a short, distinct ID" for id_ in undivided)
+    maps = [step for step in spec.steps if step.type == "map" and placement == "job"]
+    builder = _create_builder(full_spec, maps, distribution, source)
     jobs = builder.build_whole_workflow() if placement == "run" else builder.build_steps()
-    return DistributedPlan(_encode(spec, jobs), build_payload(full_spec, resolved_inputs, builder.options), caveats)
+    queue = replace(distribution.options.queue or QueueOptions(), maps=builder.fleets)
+    payload = build_payload(full_spec, resolved_inputs, replace(distribution.options, queue=queue))
+    return DistributedPlan(_encode(spec, jobs), payload, list_caveats(spec, placement))
 
 
 def plan_map(spec: WorkflowSpec, plan: Plan, distribution: Distribution, *, source: bool) -> DistributedPlan:
     """Like `plan_distribution`, for a workflow whose only step is a map, and whose list the caller uploads."""
     make_plan(spec, check_step=StepExecutorFactory.check_step)
     check_distributable(spec, "job")
-    [step] = spec.steps
-    queue = QueueOptions({step.id: distribution.find_fleet(step)}, has_exact_results=True)
-    options = replace(distribution.options, queue=queue)
-    jobs = JobBuilder(spec, source, options, distribution.project, distribution.labels).build_list(plan)
-    return DistributedPlan(_encode(spec, jobs), build_payload(spec, {}, options))
+    builder = _create_builder(spec, spec.steps, distribution, source)
+    options = replace(distribution.options, queue=QueueOptions(builder.fleets, has_exact_results=True))
+    return DistributedPlan(_encode(spec, builder.build_list(plan)), build_payload(spec, {}, options))
 
 
 def _encode(spec: WorkflowSpec, jobs: Mapping[str, Job]) -> str:
@@ -114,30 +111,26 @@ def _encode(spec: WorkflowSpec, jobs: Mapping[str, Job]) -> str:
     return json.dumps(document, ensure_ascii=False, indent=1)
 
 
-def _plan_maps(builder: JobBuilder, distribution: Distribution) -> tuple[JobBuilder, list[str]]:
-    """Return a builder for the maps whose added jobs fit in the run, and the IDs of the others."""
-    steps = builder.spec.steps
-    options = distribution.options
-    ids = {step.id.lower() for step in steps}
-    suffixes = (ITEMS_SUFFIX, BATCH_SUFFIX, *([DISPATCH_SUFFIX] if options.queue else []))
-
-    def is_available(id_: str) -> bool:
-        return validate_id(id_) is None and id_.lower() not in ids
-
-    all_maps = [step for step in steps if step.type == "map"]
-    maps = [step for step in all_maps if all(is_available(step.id + suffix) for suffix in suffixes)]
-    jobs_per_map = (TASKS_MAX - len(steps)) // max(1, len(maps))
-    # One job lists the items. Another is the dispatcher, or expands to the batches.
-    batches_max = min(BATCHES_MAX, jobs_per_map - 2)
-    if batches_max < 1:
-        maps = []
+def _create_builder(
+    spec: WorkflowSpec, maps: Sequence[StepSpec], distribution: Distribution, has_source: bool
+) -> JobBuilder:
+    """Raise NotDistributableError unless the jobs that the `maps` add fit in the run."""
+    ids = {step.id.lower() for step in spec.steps}
+    for step, suffix in product(maps, (ITEMS_SUFFIX, BATCH_SUFFIX, DISPATCH_SUFFIX)):
+        job = step.id + suffix
+        problem = "a step has that ID" if job.lower() in ids else validate_id(job)
+        if problem:
+            raise NotDistributableError(f"the map {step.id} needs the job {job}: {problem}", "give it another ID")
+    jobs_per_map = (TASKS_MAX - len(spec.steps)) // max(1, len(maps))
+    pilots_max = jobs_per_map - 2  # one job lists the items, and another is the dispatcher
+    if maps and pilots_max < 1:
+        raise NotDistributableError(
+            f"the workflow needs more than {TASKS_MAX} jobs: one for each step, and three more for each map",
+            "use fewer steps, or placement run",
+        )
     fleets = {step.id: distribution.find_fleet(step) for step in maps}
-    if options.queue is None:
-        options = replace(options, maps={id_: MapLimits(fleet.slots, batches_max) for id_, fleet in fleets.items()})
-    else:
-        options = replace(options, queue=replace(options.queue, maps=fleets))
-    builder = replace(builder, options=options, pilots_max=batches_max)
-    return builder, [step.id for step in all_maps if step.id not in fleets]
+    requirements = distribution.options.requirements
+    return JobBuilder(spec, has_source, requirements, fleets, distribution.project, distribution.labels, pilots_max)
 
 
 def add_outputs_step(spec: WorkflowSpec) -> WorkflowSpec:

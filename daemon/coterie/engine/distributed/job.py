@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any, Final, Literal, cast
 
 from coterie.engine.distributed.payload import (
-    BATCH_VARIABLE,
     EVENT_VARIABLE,
     ROLE_VARIABLE,
     STEP_VARIABLE,
@@ -19,7 +18,7 @@ from coterie.engine.distributed.payload import (
     read_json,
     read_payload,
 )
-from coterie.engine.distributed.stored_results import RESULT_MEMBER, name_files, name_journal
+from coterie.engine.distributed.stored_results import RESULT_MEMBER
 from coterie.engine.executor.execution import LOST_ATTEMPTS_MAX
 from coterie.engine.executor.state import ExecutionState
 from coterie.engine.functions.archives import Archives, open_job_archives
@@ -40,7 +39,6 @@ RUNNER_VARIABLES: Final = frozenset(
         EVENT_VARIABLE,
         STEP_VARIABLE,
         ROLE_VARIABLE,
-        BATCH_VARIABLE,
         "GITHUB_OUTPUT",
         "GITHUB_ENV",
         "GITHUB_PATH",
@@ -150,8 +148,7 @@ class JobAssignment:
     env: Mapping[str, str]
     options: RunOptions | None
     role: str
-    """The job's part in a divided map, if any."""
-    batch: int
+    """The job's part in a distributed map, if any."""
 
     @property
     def archives(self) -> Archives:
@@ -171,10 +168,7 @@ class JobAssignment:
         """The directory of the files that tasks return, which has the name of their artifact."""
         if self.role == "pilot":
             return self.temporary / STATE_DIR / f"{self.dispatcher}.item-{INDEX_PLACEHOLDER}"
-        owner = self.step or WORKFLOW_JOB_ID
-        if self.role == "batch":
-            owner = name_journal(self.step, self.batch)
-        return self.temporary / STATE_DIR / name_files(owner)
+        return self.temporary / STATE_DIR / f"{self.step or WORKFLOW_JOB_ID}.files"
 
     def build_spec(self) -> WorkflowSpec:
         """Return the part of the workflow that this job runs. Raise UserError if the step does not exist."""
@@ -214,7 +208,6 @@ def read_assignment(environ: Mapping[str, str], cwd: Path) -> JobAssignment:
             env={name: value for name, value in environ.items() if name not in RUNNER_VARIABLES},
             options=options,
             role=environ.get(ROLE_VARIABLE, ""),
-            batch=int(environ.get(BATCH_VARIABLE, 1)) - 1,
         )
     except KeyError as error:
         raise UserError(
@@ -274,7 +267,7 @@ class StepReport:
         error = (
             f"{subject} returned {len(self.result)} characters ({self.size} bytes) of JSON, but job outputs are "
             f"limited to {OUTPUT_CHARS_MAX} characters ({RESULT_BYTES_MAX} bytes): write the data to shared storage, "
-            "or submit the workflow again once its machines run release 0.6"
+            "or register the workflow again"
         )
         return replace(self, state="failed", arm="", result=NULL, value="", error=error)
 

@@ -1,7 +1,7 @@
 """Builds the GitHub Actions jobs of a distributed run.
 
 One job lists the items of a map, and a job with the step's own ID gathers the results. In between, a dispatcher and
-its pilots run the items, or else a matrix of batches does. `maps.py` and `engine/queue/` have their code.
+its pilots run the items. `maps.py` and `engine/queue/` have their code.
 """
 
 import math
@@ -12,14 +12,12 @@ from typing import Any, Final
 from coterie.engine.distributed import packages
 from coterie.engine.distributed.conditions import build_job_condition
 from coterie.engine.distributed.payload import (
-    BATCH_VARIABLE,
     COMMAND,
     NAMED_STATE_DIR,
     OUTPUT_NAMES,
     ROLE_VARIABLE,
     STEP_VARIABLE,
     WORKFLOW_JOB_ID,
-    RunOptions,
     find_required_steps,
     iter_with_nested,
 )
@@ -27,7 +25,7 @@ from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.queue.listing import build_plan, count_lanes, get_child
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, LANES_OUTPUT, PROJECT_VARIABLE
-from coterie.generated.steps import PREPARE_ENGINE, SAVE_JOURNAL, sanitize_name
+from coterie.generated.steps import PREPARE_ENGINE, sanitize_name
 from coterie.lists.pilots import DISPATCHER_STEP, PILOTS_MAX, Fleet, build_strategy
 from coterie.lists.plan import ITEMS_MAX, Plan
 from coterie_protocols.names import (
@@ -35,6 +33,7 @@ from coterie_protocols.names import (
     COMMAND_LABEL,
     DISPATCH_SUFFIX,
     DISPATCHER_LABEL,
+    FORMATS_LABEL,
     ITEMS_SUFFIX,
     PILOT_ACTION,
     PILOT_LABEL,
@@ -48,6 +47,8 @@ ANY_PEER: Final = "self-hosted"
 
 JOB_TIMEOUT_MINUTES: Final = 7 * 24 * 60.0
 """The timeout of each job. Steps have their own timeouts, but only if the workflow sets them."""
+RELEASE_LABELS: Final = (STATE_LABEL, COMMAND_LABEL, FORMATS_LABEL)
+"""Every job has these, so that only machines that read the run's formats take it."""
 EXECUTOR_MODULE: Final = "coterie.engine.queue.executor"
 
 Job = dict[str, Any]
@@ -55,19 +56,16 @@ Job = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class JobBuilder:
-    """Without `options`, the jobs use nothing that older releases lack."""
+    """`fleets` has the machines that could run each map."""
 
     spec: WorkflowSpec
     has_source: bool
-    options: RunOptions | None
+    requirements: Sequence[str]
+    fleets: Mapping[str, Fleet]
     project: str = ""
     labels: Sequence[str] = ()
     """For the jobs that load the run's functions and values."""
     pilots_max: int = PILOTS_MAX
-
-    @property
-    def _queues(self) -> Mapping[str, Fleet]:
-        return {} if self.options is None or self.options.queue is None else self.options.queue.maps
 
     def build_whole_workflow(self) -> dict[str, Job]:
         name = self.spec.name or self.spec.id
@@ -78,12 +76,8 @@ class JobBuilder:
     def build_steps(self) -> dict[str, Job]:
         jobs: dict[str, Job] = {}
         for step in self.spec.steps:
-            if step.id in self._queues:
+            if step.id in self.fleets:
                 jobs |= self._build_queue(step)
-            elif self.options is not None and step.id in self.options.maps:
-                jobs[step.id + ITEMS_SUFFIX] = self._build_divider(step)
-                jobs[step.id + BATCH_SUFFIX] = self._build_batches(step)
-                jobs[step.id] = self._build_gatherer(step, BATCH_SUFFIX)
             else:
                 jobs[step.id] = self._build_step_job(step, list_labels([step]), self._build_setup([step]))
         return jobs
@@ -96,27 +90,26 @@ class JobBuilder:
 
     def _build_queue(self, step: StepSpec) -> dict[str, Job]:
         """A dispatcher has no condition. It skips itself unless the job that it needs has `lanes`."""
-        lister = self._build_divider(step)
-        lister["outputs"] = _forward_outputs("state", "error", "returns", "total", LANES_OUTPUT)
+        lister = self._build_lister(step)
         dispatcher = self._build_dispatcher(step)
         dispatcher["name"] += " (dispatcher)"
         dispatcher["needs"] = [step.id + ITEMS_SUFFIX]
         dispatcher["if"] = "!cancelled()"
         lanes = f"needs.{step.id}{ITEMS_SUFFIX}.outputs.{LANES_OUTPUT}"
-        pilots = self._build_pilots(step, _estimate_plan(step, self._queues[step.id]), _wrap(lanes))
+        pilots = self._build_pilots(step, _estimate_plan(step, self.fleets[step.id]), _wrap(lanes))
         pilots["needs"] = [step.id + ITEMS_SUFFIX, *pilots.get("needs", ())]
         pilots["if"] = f"!cancelled() && {lanes} > 0"
         return {
             step.id + ITEMS_SUFFIX: lister,
             step.id + DISPATCH_SUFFIX: dispatcher,
             step.id + BATCH_SUFFIX: pilots,
-            step.id: self._build_gatherer(step, DISPATCH_SUFFIX),
+            step.id: self._build_gatherer(step),
         }
 
     def _build_dispatcher(self, step: StepSpec) -> Job:
         return {
             "name": sanitize_name(step.name or step.id),
-            "runs-on": [ANY_PEER, STATE_LABEL, COMMAND_LABEL, DISPATCHER_LABEL],
+            "runs-on": [ANY_PEER, *RELEASE_LABELS, DISPATCHER_LABEL],
             "timeout-minutes": JOB_TIMEOUT_MINUTES,
             **({"continue-on-error": True} if step.tolerated else {}),
             "steps": [DISPATCHER_STEP],
@@ -126,7 +119,7 @@ class JobBuilder:
         job = self._build_step_job(step, [*list_labels([step]), PILOT_LABEL], self._build_setup())
         job["name"] += f" (pilot {_wrap('matrix.pilot')})"
         job["continue-on-error"] = True
-        job["strategy"] = build_strategy(plan, plan.total, self._queues[step.id], self.pilots_max)
+        job["strategy"] = build_strategy(plan, plan.total, self.fleets[step.id], self.pilots_max)
         job["outputs"] = _forward_outputs("problem")
         last = job["steps"][-1]
         del last["run"]
@@ -135,33 +128,17 @@ class JobBuilder:
         last["env"][ROLE_VARIABLE] = "pilot"
         return job
 
-    def _build_divider(self, step: StepSpec) -> Job:
+    def _build_lister(self, step: StepSpec) -> Job:
         job = self._build_step_job(step, _list_requested_labels([step]), self._build_setup())
         job["name"] += " (items)"
-        job["outputs"] = _forward_outputs("state", "error", "returns", "total", "batches", "window")
+        job["outputs"] = _forward_outputs("state", "error", "returns", "total", LANES_OUTPUT)
         job["steps"][-1]["env"][ROLE_VARIABLE] = "divide"
         return job
 
-    def _build_batches(self, step: StepSpec) -> Job:
-        job = self._build_step_job(step, list_labels([step]), [*self._build_setup(), SAVE_JOURNAL])
-        division = f"needs.{step.id}{ITEMS_SUFFIX}.outputs"
-        job["name"] += f" (batch {_wrap('matrix.batch')})"
-        job["needs"] = [step.id + ITEMS_SUFFIX, *job.get("needs", ())]
-        job["if"] = f"!cancelled() && {division}.total > 0"
-        job["strategy"] = {
-            "fail-fast": False,
-            "max-parallel": _wrap(f"fromJSON({division}.window)"),
-            "matrix": {"batch": _wrap(f"fromJSON({division}.batches)")},
-        }
-        job["outputs"] = _forward_outputs("progress")
-        job["steps"][-1]["env"] |= {ROLE_VARIABLE: "batch", BATCH_VARIABLE: _wrap("matrix.batch")}
-        return job
-
-    def _build_gatherer(self, step: StepSpec, awaited_suffix: str) -> Job:
+    def _build_gatherer(self, step: StepSpec) -> Job:
         job = self._build_step_job(step, (), [])
-        job["needs"] = [step.id + ITEMS_SUFFIX, step.id + awaited_suffix]
+        job["needs"] = [step.id + ITEMS_SUFFIX, step.id + DISPATCH_SUFFIX]
         job["if"] = f"!cancelled() && needs.{step.id}{ITEMS_SUFFIX}.result != 'skipped'"
-        job["outputs"] |= _forward_outputs("progress")
         job["steps"][-1]["env"][ROLE_VARIABLE] = "gather"
         return job
 
@@ -179,26 +156,18 @@ class JobBuilder:
         return job
 
     def _build_job(self, name: str, labels: Sequence[str], setup: Sequence[object]) -> Job:
-        outputs = _forward_outputs(*OUTPUT_NAMES)
-        if self.options is not None:
-            labels = [*labels, STATE_LABEL]
-            setup = [*setup, PREPARE_ENGINE]
-            outputs |= _forward_outputs("artifact", "returns")
-        if self.options is not None and self.options.queue is not None:
-            labels = [*labels, COMMAND_LABEL, *self.labels]
-            outputs |= _forward_outputs("warnings")
         return {
             "name": sanitize_name(name),
-            "runs-on": [ANY_PEER, *labels] if labels else ANY_PEER,
+            "runs-on": [ANY_PEER, *labels, *RELEASE_LABELS, *self.labels],
             "timeout-minutes": JOB_TIMEOUT_MINUTES,
             **({"env": {PROJECT_VARIABLE: self.project}} if self.project else {}),
-            "outputs": outputs,
-            "steps": [*setup, {"id": "step", "name": sanitize_name(name), "run": COMMAND}],
+            "outputs": _forward_outputs(*OUTPUT_NAMES),
+            "steps": [*setup, PREPARE_ENGINE, {"id": "step", "name": sanitize_name(name), "run": COMMAND}],
         }
 
     def _build_setup(self, executed: Iterable[StepSpec] = ()) -> list[object]:
         steps: list[object] = [{"uses": "actions/checkout@v4"}] if self.has_source else []
-        if self.options is not None and self.options.requirements:
+        if self.requirements:
             cache = {"path": f"~/{packages.ENVIRONMENT_DIR}", "key": _wrap("steps.packages.outputs.key")}
             is_missing = "steps.cache.outputs.cache-hit != 'true'"
             steps += [

@@ -4,20 +4,17 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import replace
 from math import inf, prod
-from typing import Any, cast
+from typing import Any, Final, cast
 
 from coterie.engine.distributed import packages
-from coterie.engine.distributed.division import PARALLEL_MAX
 from coterie.engine.distributed.job import JobAssignment, StepPrinter, StepReport, build_initial_rows, serialize_outputs
 from coterie.engine.distributed.payload import MACHINE_RESOURCES, NAMED_STATE_DIR, iter_nested_steps, iter_with_nested
 from coterie.engine.distributed.stored_results import RETURNED_ARTIFACT, store_result
 from coterie.engine.engine import WorkflowEngine
-from coterie.engine.executor.execution import LiveExecution
 from coterie.engine.executor.plan_cache import PlannedWorkflow
-from coterie.engine.executor.state import ExecutionObserver
 from coterie.engine.functions.archives import store_files
 from coterie.engine.functions.file import OUTBOX_VARIABLE
 from coterie.engine.functions.messages import encode_json_bytes
@@ -29,26 +26,28 @@ from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Services, StepExecutor
 from coterie.generated.runner_commands import print_line
 
+PARALLEL_MAX: Final = 128
+"""The number of processes to which `max_parallel` can raise one job."""
+NESTED_ROLE: Final = "nested"
+"""The role of an engine that runs one outer item of a map of maps."""
+
 
 async def run_step(
-    work: JobAssignment,
-    map_executor: Callable[[Services], StepExecutor[Any]] | None = None,
-    prepare: Callable[[LiveExecution, int], None] | None = None,
-    observers: Sequence[ExecutionObserver] = (),
+    work: JobAssignment, map_executor: Callable[[Services], StepExecutor[Any]] | None = None
 ) -> StepReport:
-    """Run the job's step. `prepare` is the execution's first command. Raise UserError if it cannot start."""
-    engine, record = prepare_engine(work, observers)
+    """Run the job's step. Raise UserError if it cannot start."""
+    engine, record = prepare_engine(work)
     async with engine, engine.hosting() as host:
         if map_executor is not None:
             host.set_executor("map", map_executor(host))
-        await engine.submissions.run(record, host, prepare)
+        await engine.submissions.run(record, host)
         report = _build_step_report(engine, work)
     return _add_warnings(report, engine)
 
 
 async def run_workflow(work: JobAssignment) -> StepReport:
     """Run all steps, and store what the workflow returns. Raise UserError if it cannot start."""
-    engine, record = prepare_engine(work, ())
+    engine, record = prepare_engine(work)
     steps = work.options.returned_steps if work.options else ()
     async with engine:
         result = await engine.perform(record)
@@ -66,16 +65,12 @@ def _add_warnings(report: StepReport, engine: WorkflowEngine) -> StepReport:
     return replace(report, warnings=cast("StepPrinter", engine.core.output).warnings)
 
 
-def prepare_engine(
-    work: JobAssignment, observers: Sequence[ExecutionObserver]
-) -> tuple[WorkflowEngine, ExecutionRecord]:
+def prepare_engine(work: JobAssignment) -> tuple[WorkflowEngine, ExecutionRecord]:
     """Return an engine preloaded with the finished steps, and the execution to run. Raise UserError on failure."""
     journal = SqliteJournal(None, durability="none")
     log = StepPrinter(print_line, work.step)
     part = work.build_spec()
-    engine = WorkflowEngine(
-        settings=_build_settings(work, part), journal=journal, output=log, observers=[log, *observers]
-    )
+    engine = WorkflowEngine(settings=_build_settings(work, part), journal=journal, output=log, observers=[log])
     engine.submissions.directories = work
     rows = build_initial_rows(part, work.step, work.needs, work.attempt, work.archives) if work.step else []
     record = _build_record(work, engine.submissions.plans.plan_spec(part))
@@ -103,7 +98,7 @@ def _build_settings(work: JobAssignment, part: WorkflowSpec) -> EngineSettings:
         env[FORMAT_VARIABLE] = str(ResultFormat.EXACT if work.queue.has_exact_results else ResultFormat.TABLES)
     parallel = min(PARALLEL_MAX, max(part.max_parallel, *map(_count_requested_processes, part.steps)))
     settings = EngineSettings(
-        max_concurrent_tasks=parallel if work.role == "batch" else max(2, cpu_count, parallel),
+        max_concurrent_tasks=parallel if work.role == NESTED_ROLE else max(2, cpu_count, parallel),
         resources=resources,
         isolate_functions=True,
         env=env,

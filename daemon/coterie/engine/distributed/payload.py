@@ -10,52 +10,42 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final, cast
 
-from coterie.engine.distributed.division import MapLimits
 from coterie.engine.functions import binding
 from coterie.engine.functions.objects import STORED, read_stored
-from coterie.engine.functions.values import contains_markers
 from coterie.engine.model import Json, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import parse_nested_step, spec_from_json, spec_to_bytes
 from coterie.engine.templates import find_condition_references, find_template_references
 from coterie.formats.generated_steps import RUN_MODULE
-from coterie.formats.nested_steps import iter_all_steps
 from coterie.lists.pilots import Fleet
 from coterie_protocols.errors import UserError
 
 KEY: Final = "coterie"
-SCHEMA: Final = "coterie.spread/1"
-SCHEMA_WITH_VALUES: Final = "coterie.spread/2"
-"""The schema for workflows with non-JSON arguments (see functions/values.py).
-
-Older peers reject it, because they would pass the wrong arguments.
-"""
-
-SCHEMA_WITH_OPTIONS: Final = "coterie.spread/3"
-SCHEMA_WITH_QUEUE: Final = "coterie.spread/4"
+SCHEMA: Final = "coterie.spread/4"
 """Its `workflow` can be a reference to an artifact."""
+STORED_SCHEMAS: Final = ("coterie.spread/1", "coterie.spread/2", "coterie.spread/3")
+"""Stored runs and schedules have these too. The first two lack `options`, and the third lacks `options.queue`."""
 
 WORKFLOW_JOB_ID: Final = "workflow"
 """The ID of the job that runs an entire workflow on one peer."""
 
 ROLE_VARIABLE: Final = "COTERIE_MAP_ROLE"
-BATCH_VARIABLE: Final = "COTERIE_MAP_BATCH"
 EVENT_VARIABLE: Final = "COTERIE_EVENT_PATH"
 """Takes the place of GITHUB_EVENT_PATH in a step that has no script."""
 NAMED_STATE_DIR: Final = "coterie-named-state"
 STEP_VARIABLE: Final = "COTERIE_STEP"
 """The environment variable that names the step for a job to run. If unset, the job runs the whole workflow."""
 
-OUTPUT_NAMES: Final = ("state", "arm", "result", "value", "error")
+OUTPUT_NAMES: Final = ("state", "arm", "result", "value", "error", "artifact", "returns", "warnings")
 """The outputs of each job.
 
 - `state`: completed, failed or skipped.
 - `arm`: the branch that a conditional step chose.
 - `result`: the result as JSON.
-- `value`: the result as functions receive it, if JSON cannot represent it. Older peers do not write or read this.
+- `value`: the result as functions receive it, if JSON cannot represent it.
 - `error`: the failure message.
-
-With `RunOptions`, `artifact` names the artifact that has a large result instead, and the first job has `returns`.
-With `QueueOptions`, `warnings` has a line for each warning that the caller gets.
+- `artifact`: the artifact that has a large result instead.
+- `returns`: see `RunOptions`. Only the first job has it.
+- `warnings`: a line for each warning that the caller gets.
 """
 
 MACHINE_RESOURCES: Final = frozenset({"cpu", "memory", "disk", "gpu"})
@@ -66,7 +56,7 @@ COMMAND: Final = f"{RUN_MODULE} coterie.engine.remote_step"
 
 @dataclass(frozen=True, slots=True)
 class QueueOptions:
-    """What the jobs of release 0.7 get in addition. `maps` has those that run from a queue."""
+    """`maps` has the machines that could run each map at the submission."""
 
     maps: Mapping[str, Fleet] = field(default_factory=dict[str, Fleet])
     is_at_most_once: bool = False
@@ -76,32 +66,23 @@ class QueueOptions:
 
 @dataclass(frozen=True, slots=True)
 class RunOptions:
-    """What the jobs of release 0.6 get besides the workflow.
+    """What the jobs get besides the workflow.
 
     `returned_steps` are those whose results are in the workflow's value. `returns` is that value as JSON text, with
-    references to those steps, for clients that lack the workflow's function. `maps` has the maps that are divided.
+    references to those steps, for clients that lack the workflow's function.
     """
 
     requirements: Sequence[str] = ()
     returned_steps: Sequence[str] = ()
     returns: str = ""
-    maps: Mapping[str, MapLimits] = field(default_factory=dict[str, MapLimits])
-    queue: QueueOptions | None = None
+    queue: QueueOptions | None = QueueOptions()
+    """None only in a stored run or schedule, whose functions return their results as plain JSON."""
 
 
-def build_payload(spec: WorkflowSpec, inputs: Mapping[str, Json], options: RunOptions | None) -> dict[str, Json]:
+def build_payload(spec: WorkflowSpec, inputs: Mapping[str, Json], options: RunOptions) -> dict[str, Json]:
     """Build the event payload of a run."""
     workflow = json.loads(spec_to_bytes(spec))
-    document = {"workflow": workflow, "inputs": dict(inputs)}
-    if options is not None and options.queue is not None:
-        return {KEY: {"schema": SCHEMA_WITH_QUEUE, **document, "options": asdict(options)}}
-    if options is not None:
-        known = {name: value for name, value in asdict(options).items() if name != "queue"}
-        return {KEY: {"schema": SCHEMA_WITH_OPTIONS, **document, "options": known}}
-    for step in iter_all_steps(workflow["steps"]):  # older releases reject these keys, and no job reads them
-        step.pop("runs_on", None)
-        step.pop("batch_size", None)
-    return {KEY: {"schema": SCHEMA_WITH_VALUES if contains_markers(workflow) else SCHEMA, **document}}
+    return {KEY: {"schema": SCHEMA, "workflow": workflow, "inputs": dict(inputs), "options": asdict(options)}}
 
 
 def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json], RunOptions | None]:
@@ -112,9 +93,9 @@ def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json], RunOptio
             "the event of this run does not contain an engine workflow", "start the run with `coterie submit`"
         )
     document = cast("dict[str, Any]", payload)
-    if document.get("schema") not in (SCHEMA, SCHEMA_WITH_VALUES, SCHEMA_WITH_OPTIONS, SCHEMA_WITH_QUEUE):
+    if document.get("schema") not in (SCHEMA, *STORED_SCHEMAS):
         raise UserError(
-            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA_WITH_QUEUE}",
+            f"unsupported payload schema {document.get('schema')!r}: this peer supports up to {SCHEMA}",
             "upgrade all peers to the same version of coterie",
         )
     options = _read_options(document["options"]) if "options" in document else None
@@ -125,11 +106,12 @@ def read_payload(event: object) -> tuple[WorkflowSpec, dict[str, Json], RunOptio
 
 
 def _read_options(document: dict[str, Any]) -> RunOptions:
-    maps = {step: MapLimits(**limits) for step, limits in document["maps"].items()}
+    if document.get("maps"):
+        raise UserError("this run has batches, which only releases before 0.8.0 can run", "submit the workflow again")
     queue = document.get("queue")
     if queue is not None:
         queue = QueueOptions(**queue | {"maps": {step: Fleet(**fleet) for step, fleet in queue["maps"].items()}})
-    return RunOptions(**document | {"maps": maps, "queue": queue})
+    return RunOptions(document["requirements"], document["returned_steps"], document["returns"], queue)
 
 
 def read_json(path: Path) -> object:

@@ -8,6 +8,7 @@ from typing import Any, Final
 from coterie.engine.distributed.checks import Placement
 from coterie.engine.distributed.document import (
     EVENT,
+    ONE_SLOT,
     Distribution,
     plan_distribution,
 )
@@ -45,15 +46,15 @@ def build_scheduled_workflow(
     env: Mapping[str, str],
     source: bool,
     placement: Placement = "run",
-    distribution: Distribution | None = None,
+    distribution: Distribution = ONE_SLOT,
 ) -> str:
     """Return a workflow file whose jobs run on machines with `labels`.
 
     `python` is the interpreter for its functions. `env` holds environment variables for the steps. They may contain
     GitHub Actions expressions, which is how secrets are passed.
 
-    A schedule event has no payload, so the script embeds the workflow and substitutes it for the event file. This works
-    on peers of every release. Raise InvalidWorkflow, BadInputs or NotDistributableError.
+    A schedule event has no payload, so the script embeds the workflow and substitutes it for the event file.
+    Raise InvalidWorkflow, BadInputs or NotDistributableError.
     """
     plan = plan_distribution(spec, inputs, placement=placement, source=source, distribution=distribution)
     document: dict[str, Any] = json.loads(plan.text)
@@ -61,7 +62,7 @@ def build_scheduled_workflow(
     document["on"] = {"schedule": [{"cron": cron, **zone} for cron in crons], EVENT: {}}
     payload = escape_expressions(json.dumps(plan.payload, ensure_ascii=False, separators=(",", ":")))
     for job in document["jobs"].values():
-        own_labels = () if job["runs-on"] == ANY_PEER else job["runs-on"]
+        own_labels = job["runs-on"]
         job["runs-on"] = list(dict.fromkeys((ANY_PEER, *labels, *own_labels)))
         if DISPATCHER_LABEL in own_labels:
             job["runs-on"] = [label for label in job["runs-on"] if not parse_resource_label(label)]

@@ -41,7 +41,7 @@ from coterie_protocols.workflow.expressions import ExpressionError, to_boolean
 
 CONFIGS_MAX: Final = 1024
 IMPORT_S_MAX: Final = 3600.0
-"""How long a batch may take to import a module, which can load a model, before the timeouts of its item begin."""
+"""How long a pilot may take to import a module, which can load a model, before the timeouts of its item begin."""
 BLOCKING_HINT: Final = (
     "an async function that blocks stalls all other steps and cannot time out; make it a regular (non-async) function"
 )
@@ -224,7 +224,7 @@ class ExecutionHost:
 
     def _is_paced_in_worker(self, live: ExecutionState, step: StepSpec) -> bool:
         """Calls that took their turns before their workers had started would all begin at once."""
-        is_paced = bool(step.rate or step.host_rate) or live.pacer.is_batch
+        is_paced = bool(step.rate or step.host_rate) or live.pacer.is_in_pilot
         return (
             is_paced and self.core.settings.isolate_functions and step.type == "process" and "function" in step.config
         )

@@ -23,13 +23,14 @@ class _Lane:
 class Pacer:
     """The pace of one execution. All steps that call one function share its rate, as do the items of a map.
 
-    A batch of a distributed map is one of several `sharers` of each rate, and lets `first_turn` starts pass before
-    its own first one. `Retry-After` pauses a whole batch, but otherwise only the steps that share a rate.
+    A lane of a distributed map of maps is one of several `sharers` of each rate, and lets `first_turn` starts pass
+    before its own first one. `Retry-After` pauses the whole execution if it `is_in_pilot`, and otherwise only the
+    steps that share a rate.
     """
 
     sharers: int = 1
     first_turn: int = 0
-    is_batch: bool = False
+    is_in_pilot: bool = False
     _lanes: dict[str, _Lane] = field(default_factory=dict[str, _Lane])
     _paused_until_s: float = -inf
 
@@ -52,7 +53,7 @@ class Pacer:
 
     def pause(self, step: StepSpec, seconds: float, host: str = "") -> None:
         until_s = anyio.current_time() + seconds
-        if self.is_batch:
+        if self.is_in_pilot:
             self._paused_until_s = max(self._paused_until_s, until_s)
         else:
             for lane, _ in self._list_rates(step, host)[:1]:

@@ -30,7 +30,7 @@ from coterie.lists.plan import ITEMS_MAX
 
 
 class _LedgersPace(Pacer):
-    """Delays nothing. As in a batch, the timeouts of an item begin only after its worker's import."""
+    """Delays nothing. The timeouts of an item begin only after its worker's import."""
 
     async def wait(self, step: StepSpec, host: str = "") -> None:
         """The lease was the item's turn."""
@@ -73,7 +73,7 @@ class ItemCalls:
         self._items: list[Json] = [None] * ITEMS_MAX
         """Only those that are running are set."""
         self._ends: dict[int, anyio.Event] = {}
-        live.pacer = _LedgersPace(is_batch=True)
+        live.pacer = _LedgersPace(is_in_pilot=True)
         live.steps.expand(live.steps.position(work.step), self._first, self._items)
         child = live.steps.spec(self._first)
         self._is_nested = child.type == "map"

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 import anyio
 
-from coterie.engine.distributed.batches import mask_text
 from coterie.engine.executor.clock import MS
 from coterie.engine.functions.messages import encode_json_bytes
 from coterie.engine.functions.values import to_json_or_document
@@ -18,6 +17,7 @@ from coterie.engine.queue.memory_limit import MemoryLimit
 from coterie.formats.file_archive import Scan, scan_outputs
 from coterie.formats.item_logs import format_failure
 from coterie.generated.runner_commands import print_line
+from coterie.generated.runner_socket import ask_runner
 from coterie.lists.executor.connection import Connection
 from coterie.lists.executor.results import Results
 from coterie.lists.executor_frames import GIVE_BACK_S, INLINE_BYTES_MAX, LEASE_BYTES_MAX, FromExecutor
@@ -25,6 +25,7 @@ from coterie.lists.plan import Item
 from coterie.lists.records import Record, Row
 
 STDOUT_COPY_BYTES_MAX: Final = 64 * 1024
+MASKED_CHARS_MAX: Final = 64 * 1024
 
 
 @dataclass(slots=True)
@@ -107,7 +108,7 @@ class Lane:
         shown = json.dumps(to_json_or_document(json.loads(item.text)), ensure_ascii=False)
         row = row._replace(item=shown, exit_code=1, error=failure.summary)
         texts = {"type": failure.type_name, "message": failure.message, "traceback": failure.detail}
-        output = encode_json_bytes({name: mask_text(text) for name, text in texts.items()})
+        output = encode_json_bytes({name: _mask_text(text) for name, text in texts.items()})
         await self._return(lease, row, output, outbox, Scan(), pause_s)
 
     async def _return(
@@ -139,3 +140,9 @@ class Lane:
 
 def _scan(outbox: Path) -> Scan:
     return scan_outputs(outbox, [path.name for path in outbox.iterdir()]) if outbox.exists() else Scan()
+
+
+def _mask_text(text: str) -> str:
+    """The runner shortens the text. It gets more than it keeps, so that it recognizes a secret at the cut."""
+    start = text[: 4 * MASKED_CHARS_MAX].encode(errors="backslashreplace").decode()
+    return str(ask_runner("mask", text=start, chars_max=MASKED_CHARS_MAX))

@@ -7,7 +7,7 @@ lanes, and each of them gets an equal part of an inner `rate` or `host_rate`.
 from dataclasses import replace
 
 from coterie.engine.distributed.job import JobAssignment
-from coterie.engine.distributed.job_engine import prepare_engine
+from coterie.engine.distributed.job_engine import NESTED_ROLE, prepare_engine
 from coterie.engine.distributed.maps import FixedExpander
 from coterie.engine.executor.execution import LiveExecution
 from coterie.engine.executor.host import ExecutionHost
@@ -29,10 +29,10 @@ async def run_nested_map(work: JobAssignment, pilot: ExecutionHost, index: int, 
     def prepare(live: LiveExecution, now_ms: int) -> None:
         live.steps.indexes[live.steps.position(work.step)] = [index]
         # An item that follows another in its lane waits for a whole turn, because that one may have just had its last.
-        live.pacer = Pacer(lanes, first_turn=min(index, lanes), is_batch=True)
+        live.pacer = Pacer(lanes, first_turn=min(index, lanes), is_in_pilot=True)
 
-    # Like a batch, it runs the inner items one at a time, unless their map has `max_parallel`.
-    engine, record = prepare_engine(replace(work, role="batch"), ())
+    # It runs the inner items one at a time, unless their map has `max_parallel`.
+    engine, record = prepare_engine(replace(work, role=NESTED_ROLE))
     engine.core.output = pilot.core.output
     engine.core.observers.clear()
     engine.submissions.directories = pilot.submissions.directories

@@ -12,32 +12,30 @@ import trio
 from pydantic import Field, TypeAdapter, ValidationError
 
 from coterie.actions.runner.built_in.action import ActionCall, ActionFailed
-from coterie.actions.runner.built_in.helper_process import copy_to_job, generate_file_name
+from coterie.actions.runner.built_in.helper_process import copy_to_job
 from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.built_in.upload_artifact import store_artifact
 from coterie.actions.runner.files.exchange import UnexpectedFile
-from coterie.actions.runner.jobs.feature_actions import RunningJob, StateReader
+from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.features.host import ListResults
-from coterie.features.maps.progress import BoundedProgress, ProgressBoard, Report, receive_message
+from coterie.features.maps.progress import receive_message
 from coterie.generated.runner_socket import EXCHANGE_VARIABLE, FIRST_RUN_VARIABLE, SOCKET_VARIABLE
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.names import BATCH_SUFFIX
 
 CONCURRENT_REQUESTS_MAX: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
 class _Request:
-    action: Literal["list", "fetch", "store", "mask", "report", "recover", "blob-bytes-max", "page", "part", "add-mask"]
+    action: Literal["list", "fetch", "store", "mask", "blob-bytes-max", "page", "part", "add-mask"]
     name: str = ""
     file: Annotated[str, Field(pattern=r"^results-[0-9a-f]{32}$")] = ""
     """A name in the exchange directory. A path could lead to the daemon's own files."""
     text: str = ""
     chars_max: Annotated[int, Field(gt=0)] | None = None
     """About how much of `text` to keep."""
-    progress: BoundedProgress | None = None
     count: Annotated[int, Field(ge=0)] = 0
     writer: str = ""
     blob: str = ""
@@ -47,9 +45,7 @@ _REQUEST: Final = TypeAdapter(_Request)
 
 
 async def run_engine_step(
-    board: ProgressBoard,
     repair: RepairClient,
-    read_state: StateReader,
     list_results: Sequence[ListResults],
     blob_bytes_max: int,
     call: ActionCall,
@@ -58,14 +54,12 @@ async def run_engine_step(
     listener = await job.cleanup.enter_async_context(listen_to_job(call, SOCKET_VARIABLE, {}))
     call.env[EXCHANGE_VARIABLE] = call.exchange.get_path("")
     call.env[FIRST_RUN_VARIABLE] = job.attempt.first_run or job.attempt.run
-    job.nursery.start_soon(_Server(board, repair, read_state, list_results, blob_bytes_max, call, job).serve, listener)
+    job.nursery.start_soon(_Server(repair, list_results, blob_bytes_max, call, job).serve, listener)
 
 
 @dataclass(slots=True)
 class _Server:
-    board: ProgressBoard
     repair: RepairClient
-    read_state: StateReader
     list_results: Sequence[ListResults]
     """Empty if the daemon runs no lists."""
     blob_bytes_max: int
@@ -117,14 +111,8 @@ class _Server:
             case "part" if self.list_results:
                 part = await self.list_results[0].fetch_part(attempt.run, request.name, request.blob)
                 return await copy_to_job(self.call, part, "part")
-            case "recover":
-                directory = generate_file_name("batch")
-                await self.read_state(self.call, self.job, f"{attempt.task}{BATCH_SUFFIX} ({request.name})", directory)
-                return directory
             case "store":
                 await self._store(request.name, request.file)
-            case "report" if request.progress is not None:
-                self.board.publish(Report(attempt.run, attempt.claimed_task, attempt.claim, request.progress))
         return None
 
     async def _fetch(self, name: str) -> str:

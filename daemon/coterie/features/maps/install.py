@@ -27,10 +27,9 @@ def install(host: FeatureHost) -> None:
     board = ProgressBoard(host.node, host.streams)
     host.streams.register(PROGRESS_SERVICE, board.handle_stream)
     host.extensions.tasks.append(board.share_periodically)
-    [read_state] = host.extensions.state_readers
     repair = RepairClient(host.node, host.streams)
     host.extensions.actions[ENGINE_ACTION] = partial(
-        run_engine_step, board, repair, read_state, host.extensions.list_results, host.settings.blob_bytes_max
+        run_engine_step, repair, host.extensions.list_results, host.settings.blob_bytes_max
     )
     host.extensions.progress_publishers.append(
         lambda task, progress: board.publish(Report(task.run, task.task, task.claim, progress))

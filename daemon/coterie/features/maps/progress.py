@@ -1,4 +1,4 @@
-"""Shares the progress of running batches over streams, so that it writes no events. See SPEC.md section 10."""
+"""Shares the progress of running lists over streams, so that it writes no events. See SPEC.md section 10."""
 
 from dataclasses import dataclass, replace
 from typing import Annotated, Final
@@ -14,14 +14,13 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import PeerId, RunId
-from coterie_protocols.sync.messages import STATE_VERSION
 
 PROGRESS_SERVICE: Final = "progress"
 MESSAGE_BYTES_MAX: Final = 4 * 1024 * 1024
 SEND_S_MAX: Final = 5.0
 STREAMS_PER_S_MAX: Final = 2.0
 """In a large coterie, this makes reports less frequent."""
-REMEMBERED_BATCHES_MAX: Final = 2048
+REMEMBERED_REPORTS_MAX: Final = 2048
 COUNT_MAX: Final = 2**31
 PROGRESS_BYTES_MAX: Final = 512 * 1024
 _UNCHECKED: Final = TypeAdapter(BatchProgress)
@@ -76,12 +75,12 @@ async def receive_message(stream: trio.abc.ReceiveStream) -> bytes:
 
 
 class ProgressBoard:
-    """The last report of each batch. Reports can be lost, and nothing but views depends on them."""
+    """The last report of each dispatcher. Reports can be lost, and nothing but views depends on them."""
 
     def __init__(self, node: Node, streams: MemberStreams) -> None:
         self._node = node
         self._streams = streams
-        self._latest = BoundedCache[tuple[str, str], BatchProgress](REMEMBERED_BATCHES_MAX)
+        self._latest = BoundedCache[tuple[str, str], BatchProgress](REMEMBERED_REPORTS_MAX)
         self._unsent: dict[Cid, Report] = {}
         self._has_unsent = trio.Event()
 
@@ -112,7 +111,7 @@ class ProgressBoard:
             self._has_unsent = trio.Event()
             message = _REPORTS.dump_json(list(self._unsent.values()))
             self._unsent.clear()
-            receivers = {peer for peer in members.online if members.get_version(peer) >= STATE_VERSION}
+            receivers = set(members.online)
             async with trio.open_nursery() as nursery:
                 for member in sorted(receivers - {self._node.me}):
                     nursery.start_soon(self._send, member, message)

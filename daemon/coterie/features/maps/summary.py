@@ -35,10 +35,7 @@ def summarize_maps(
             queue = _summarize_queue(dispatchers[0], batches, report, now_ms / 1000)
             yield _add_workflow_jobs(queue, job, dividers[0], dispatchers[0])
         elif dividers and batches:
-            progress = {
-                part.id: _read_output(part) or get_live(run.run, part.id) or BatchProgress() for part in batches
-            }
-            yield _summarize(job, dividers[0], batches, progress, now_ms / 1000)
+            yield _summarize_batches(job, dividers[0], batches, now_ms / 1000)
         elif batches and job.is_dispatcher:
             report = _read_output(job) or get_live(run.run, job.id) or BatchProgress()
             yield _summarize_queue(job, batches, report, now_ms / 1000)
@@ -52,9 +49,9 @@ def _read_output(batch: JobView) -> BatchProgress | None:
         return None
 
 
-def _summarize(
-    job: JobView, divider: JobView, batches: Sequence[JobView], progress: Mapping[str, BatchProgress], now_s: float
-) -> MapView:
+def _summarize_batches(job: JobView, divider: JobView, batches: Sequence[JobView], now_s: float) -> MapView:
+    """Describe a map that an earlier release has run. Only the batches that have ended count."""
+    progress = {batch.id: _read_output(batch) or BatchProgress() for batch in batches}
     total = _read_total(divider)
     gathered = _read_output(job)  # a lost batch has reported more than it has saved
     counts = [gathered] if gathered else list(progress.values())

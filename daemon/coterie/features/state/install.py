@@ -1,6 +1,5 @@
 """Gives this machine's jobs the action, and makes the machine a holder for the others."""
 
-from dataclasses import replace
 from functools import partial
 
 from coterie.actions.runner.built_in.action import ActionCall
@@ -8,10 +7,9 @@ from coterie.actions.runner.jobs.contexts import JobAttempt
 from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.features.host import FeatureHost
-from coterie.features.state.action import create_directory, identify_job, read_name, restore_contents, run_state_step
+from coterie.features.state.action import identify_job, read_name, run_state_step
 from coterie.features.state.attempt import AttemptKeeper
 from coterie.features.state.command_step import CommandStep
-from coterie.features.state.contents import SingleTree
 from coterie.features.state.exchange import STATE_SERVICE, StateClient, StateServer
 from coterie.features.state.named.daemon_directory import open_daemon_directory
 from coterie.features.state.named.install import build_named_keeper, install_named_state
@@ -50,24 +48,12 @@ def install(host: FeatureHost) -> None:
         else:
             await CommandStep(call, job, keeper).run_named(named_keeper, named.register, name)
 
-    async def read_other(call: ActionCall, job: RunningJob, task: str, directory: str) -> None:
-        run = node.runs.get(job.attempt.run)
-        if run is not None and task in run.specs:
-            needs = node.runs.get_need_results(run, run.specs[task])
-            other = replace(job.attempt, task=task, claimed_task=task, needs=needs)
-            keeper = build_keeper(call, other)
-            if keeper.has_saved():  # otherwise, it could wait for offline members in vain
-                call = replace(call, write=job.write, warn=job.write)  # its own step has ended
-                contents = SingleTree(create_directory(call, job, call.workspace.temp / directory))
-                await restore_contents(call, keeper, contents)
-
     def open_parts(run: Run, task: str, claim: Cid) -> KeptParts:
         slot = Slot(get_first_run(run), run.id, task, hash_json([task, {}]))
         return KeptParts(AttemptKeeper(client, host.sign, slot, claim, JobTrace()))
 
     host.extensions.save_openers.append(open_parts)
     host.extensions.state_openers.append(partial(open_daemon_directory, named))
-    host.extensions.state_readers.append(read_other)
     host.streams.register(STATE_SERVICE, StateServer(node, store, retention.would_keep, host.is_leaving).handle_stream)
     host.extensions.actions[STATE_ACTION] = run_step
     host.extensions.stores.append(upkeep)

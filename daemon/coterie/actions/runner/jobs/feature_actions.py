@@ -94,8 +94,6 @@ OpenNamedDirectory = Callable[["StartTask", str, Path, Callable[[str], None]], N
 """Takes the state's name, the directory, and a function that writes to the task's log."""
 FeatureAction = Callable[["ActionCall", RunningJob], Awaitable[None]]
 """Runs the step. Raises ActionFailed to fail it."""
-StateReader = Callable[["ActionCall", RunningJob, str, str], Awaitable[None]]
-"""Restores the last save of another task of the run, if any, to the named directory in RUNNER_TEMP."""
 FindFeatureAction = Callable[[str], FeatureAction | None]
 """Returns the implementation of an action, given its `owner/repository`."""
 

@@ -17,7 +17,7 @@ from coterie.formats.file_archive import CHUNK_BYTES
 from coterie_protocols.errors import BadMessage, UserError
 
 if TYPE_CHECKING:
-    from coterie.engine.distributed.stored_results import ItemRow
+    from coterie.lists.batches import ItemRow
 
 
 class Failure(NamedTuple):

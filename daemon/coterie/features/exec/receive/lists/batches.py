@@ -1,36 +1,38 @@
 """Writes the standard output and the files of a list that ran in batches, one batch at a time."""
 
-from itertools import islice
+from functools import partial
 from tempfile import TemporaryFile
 from typing import IO
+from zipfile import ZipFile
 
-from coterie.engine.distributed.division import name_batch
-from coterie.engine.distributed.stored_results import StoredMap, name_files, name_journal
-from coterie.engine.functions.archives import Archives
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.features.exec.receive.delivery import Delivery, Failure
 from coterie.formats.file_archive import CHUNK_BYTES
+from coterie.lists.batches import iter_batches
+from coterie.lists.plan import name_list
 
 
 def deliver_batches(delivery: Delivery) -> list[Failure]:
     """Return the items that have not succeeded."""
-    stored = StoredMap(Archives(delivery.download, delivery.scratch), STEP)
-    if stored.items_artifact not in delivery.artifacts:
+    if name_list(STEP) not in delivery.artifacts:
         return []
     failures: list[Failure] = []
-    all_rows = stored.read_rows(delivery.artifacts)
-    for batch, size in enumerate(stored.read_division().sizes):
-        artifact = name_files(name_journal(STEP, batch))
+    for batch in iter_batches(STEP, delivery.artifacts, partial(_read_member, delivery)):
         with TemporaryFile(dir=delivery.scratch) as outputs:
-            if artifact in delivery.artifacts:
-                delivery.unpack(artifact, int(name_batch(batch)), outputs.write)
-            for item, row in zip(stored.read_items(batch), islice(all_rows, size), strict=True):
+            if batch.files_artifact in delivery.artifacts:
+                delivery.unpack(batch.files_artifact, batch.number, outputs.write)
+            for item, row in zip(batch.items, batch.rows, strict=True):
                 if row.state == "completed":
                     _write_range(delivery.stdout, outputs, *row.result)
                 else:
                     failures.append(Failure(item, row))
     return failures
+
+
+def _read_member(delivery: Delivery, artifact: str, member: str) -> bytes:
+    with ZipFile(delivery.download(artifact)) as archive:
+        return archive.read(member)
 
 
 def _write_range(stdout: StandardOutput, file: IO[bytes], offset: int, size: int) -> None:
