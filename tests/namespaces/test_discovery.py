@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
+from coterie_protocols.clock.genesis_and_join import LongToken, token_to_text
+from coterie_protocols.membership.invitation import derive_invite_key, invitation_from_text_untrusted
 from interop.kubo import kubo_node
 from namespaces.lab import Lab, Machine, Switch, require_lab
 from support.real_daemon import DaemonProcess, kill_on_exit, until
@@ -86,11 +88,14 @@ def test_members_on_one_network_discover_each_other_without_configuration(lab: L
 def test_joining_peers_discover_each_other_while_the_inviter_is_offline(lab: Lab, tmp_path: Path) -> None:
     """Neither peer knows about the other beforehand."""
     home = lab.switch("home", "192.168.7.0/24")
-    init_coterie(tmp_path / "founder", "three")
+    membership = init_coterie(tmp_path / "founder", "three")
     with kill_on_exit(founder := DaemonProcess(tmp_path / "founder")):
         founder.start().wait_until_ready()
-        invitation = {"roles": ["work", "submit"], "uses": 2, "valid_s": 600.0}
-        token = founder.client.invite(invitation)["long_token"]  # A short token needs a member to be online.
+        short = founder.client.invite({"roles": ["work", "submit"], "uses": 2, "valid_s": 600.0})["token"]
+    # Only a long token, which earlier releases wrote, admits a machine while no member is online.
+    invitation = invitation_from_text_untrusted(short)
+    seed = derive_invite_key(invitation.secret).seed
+    token = token_to_text(LongToken(membership.events, invitation.certificate, seed, ()))
     joining_peers = [
         DaemonProcess(tmp_path / name, LISTEN, lab.machine(name, home).prefix, settings={"public_network": False})
         for name in ("two", "three")

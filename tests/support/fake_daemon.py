@@ -10,6 +10,7 @@ from pathlib import Path
 import trio
 
 from coterie.api.routes.network import NetworkReporter, PeerDiscovery
+from coterie.api.routing import Routes
 from coterie.api.server import serve
 from coterie.api.services import ApiExtensions, ApiServices
 from coterie.api.socket_file import open_control_socket
@@ -22,8 +23,10 @@ from coterie.cluster.runs.steps import strip_summaries
 from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.status_views import ClockView, IsolationView, StatusView, VerifyView
-from coterie.cluster.triggers.views import TriggerServices
+from coterie.cluster.triggers.polling_views import ReasonsView
+from coterie.cluster.triggers.views import RegistrationsView, RepositoriesView, TriggerServices
 from coterie.cluster.views import ArtifactView, CopiesView, JobStepsView, JobView, RunView
+from coterie.engine.service.views import ExecutionsView
 from coterie.features.dashboard.dashboard import Dashboard
 from coterie.features.dashboard.routes import add_dashboard_routes
 from coterie.features.migration.routes import add_migration_routes
@@ -384,6 +387,26 @@ def build_extensions(dashboard=None, notifier=None, migrations=None) -> ApiExten
     return extensions
 
 
+def add_empty_lists(routes: Routes) -> None:
+    """Answer for the services that every real daemon has. The routes of a service that is present come first."""
+
+    @routes.get("/v1/executions")
+    async def list_executions() -> ExecutionsView:
+        return ExecutionsView(())
+
+    @routes.get("/v1/registrations")
+    async def list_registrations() -> RegistrationsView:
+        return RegistrationsView(())
+
+    @routes.get("/v1/repositories")
+    async def list_repositories() -> RepositoriesView:
+        return RepositoriesView(())
+
+    @routes.get("/v1/reasons")
+    async def list_reasons() -> ReasonsView:
+        return ReasonsView(())
+
+
 @contextmanager
 def serve_fake_daemon(
     daemon: FakeDaemon,
@@ -403,6 +426,8 @@ def serve_fake_daemon(
 ) -> Generator[Path]:
     """Serve the fake daemon on a real control socket in a separate thread, and yield the socket's path."""
     path = directory / "control.sock"
+    extensions = build_extensions(dashboard, notifier, triggers)
+    add_empty_lists(extensions.routes)
     with open_control_socket(path) as listener:
         ready = threading.Event()
         scopes: list[trio.CancelScope] = []
@@ -425,7 +450,7 @@ def serve_fake_daemon(
                         tasks=tasks,
                         membership=membership,
                         overview=FakeOverview(daemon),
-                        extensions=build_extensions(dashboard, notifier, triggers),
+                        extensions=extensions,
                         disk=disk,
                     ),
                     incoming_dir=incoming,

@@ -3,6 +3,7 @@
 import json
 import sys
 import threading
+from collections import Counter
 from collections.abc import Generator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler
@@ -10,6 +11,10 @@ from pathlib import Path
 from socketserver import ThreadingMixIn, UnixStreamServer
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
+
+from coterie.cluster.members.views import MembersView, MemberView
+from coterie.cluster.overview.views import RunRow
+from support.view_defaults import with_defaults
 
 Document = dict[str, Any]
 
@@ -129,7 +134,14 @@ def make_member_document(name: str, peer: str, **changes: Any) -> Document:
         "seen_s": 1.0,
         "addresses": [],
     }
-    return {**document, **changes}
+    return with_defaults(MemberView, {**document, **changes})
+
+
+def make_row_document(run: Document) -> Document:
+    shared = {key: run[key] for key in ("run", "workflow", "status", "event", "submitter", "submitted_at", "ended_at")}
+    source = dict.fromkeys(("branch", "tag", "commit", "title"), "")
+    jobs = Counter(job["status"] for job in run["jobs"])
+    return with_defaults(RunRow, {**shared, **source, "jobs": jobs, "failure": None, "why": None})
 
 
 class FakeExecutionApi:
@@ -185,11 +197,13 @@ class _Handler(BaseHTTPRequestHandler):
         self.fake.requests.append(("GET", self.path, None))
         match target:
             case ["v1", "health"]:
-                self._send_json({"schema": "coterie.health/1", "status": "ok"})
+                self._send_json({"schema": "coterie.health/1", "status": "ok", "version": "0.8.0", "isolation": None})
             case ["v1", "status"]:
                 self._send_json({"schema": "coterie.status/1", "peer": PEER})
             case ["v1", "members"]:
-                self._send_json({"schema": "coterie.members/1", "members": self.fake.members})
+                self._send_json(
+                    with_defaults(MembersView, {"schema": "coterie.members/1", "members": self.fake.members})
+                )
             case ["v1", "workflows"]:
                 self._send_json({"schema": "coterie.runs/1", "runs": self.fake.runs})
             case ["v1", "workflows", name]:
@@ -197,6 +211,14 @@ class _Handler(BaseHTTPRequestHandler):
                 self._send_json(matches[0]) if matches else self._send_problem(
                     404, f"no run begins with '{name}'", 5, "not-found"
                 )
+            case ["v1", "runs"]:
+                self._send_json({"rows": list(map(make_row_document, self.fake.runs)), "next": None})
+            case ["v1", "runs", name]:
+                self._send_json(next(make_row_document(run) for run in self.fake.runs if run["run"] == name))
+            case ["v1", "repositories" | "reasons"]:
+                self._send_json({"repositories": []})
+            case ["v1", "workflows", _, "ranking"]:
+                self._send_json({"candidates": []})
             case ["v1", "workflows", _, "steps"]:
                 self._send_json({"schema": "coterie.run-steps/1", "jobs": []})
             case ["v1", "executions"]:

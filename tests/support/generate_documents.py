@@ -9,11 +9,13 @@ import json
 import re
 import subprocess
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Any, Literal, Union, get_args, get_origin
 
+from coterie.cluster.views import JobView, RunView
 from coterie.features import FEATURES
 from support.assembly import get_all_routes
 
@@ -28,7 +30,7 @@ from typing import Any, Literal, NotRequired, TypedDict
 '''
 SHARED_NOTE = """\
 At run time a document is the plain dict that the daemon sent, so keys from a newer daemon are preserved.
-A `NotRequired` key has a default in its view, and an older daemon may omit it.
+A `NotRequired` key is missing from local runs, or from the responses of the last release's daemon.
 """
 SHARED_FOOTER = "RunOrExecutionDocument = RunDocument | ExecutionDocument\n"
 RENAMED = {
@@ -36,11 +38,46 @@ RENAMED = {
     "coterie.engine.service.views.StepsView": "ExecutionSteps",
 }
 """Names for the views whose class name is ambiguous."""
+BUILT_FOR_LOCAL_RUNS = (RunView, JobView)
+"""The views whose documents a command also builds itself, without the fields that have a default."""
+(RELEASED_SURFACE,) = (SOURCE.parent / "tests/compat").glob("surface-*.txt")
 _DOCUMENT_NAME = re.compile(r"\b[A-Z]\w*Document\b")
 
 
 def get_document_name(view: type) -> str:
     return RENAMED.get(f"{view.__module__}.{view.__name__}", view.__name__.removesuffix("View")) + "Document"
+
+
+def walk_fields(hint: Any, prefix: str) -> Iterator[tuple[type, str, str]]:
+    """Yield each field within a type: its view, its name, and its line in the list of a release's interface."""
+    if isinstance(hint, type) and dataclasses.is_dataclass(hint):
+        for field in dataclasses.fields(hint):
+            yield hint, field.name, prefix + field.name
+            yield from walk_fields(field.type, f"{prefix}{field.name}.")
+    else:
+        is_array = get_origin(hint) in (Sequence, list, tuple)
+        for argument in get_args(hint):
+            yield from walk_fields(argument, prefix + "[]." * is_array)
+
+
+@cache
+def list_released_fields() -> dict[type, set[str]]:
+    """Return the fields that the daemon of the last release sends, for each view that it has."""
+    surface, released = set(RELEASED_SURFACE.read_text().splitlines()), {}
+    for route in get_all_routes():
+        path = re.sub("{.*?}", "{}", route.path)
+        for view, name, line in walk_fields(route.view, f"route {route.method} {path} gives "):
+            if line in surface:
+                released.setdefault(view, set()).add(name)
+    return released
+
+
+def may_be_missing(view: type, field: dataclasses.Field) -> bool:
+    released = list_released_fields()
+    if view in released and field.name not in released[view]:
+        return True
+    has_default = (field.default, field.default_factory) != (dataclasses.MISSING, dataclasses.MISSING)
+    return view in BUILT_FOR_LOCAL_RUNS and has_default and field.name != "schema"
 
 
 class DocumentWriter:
@@ -77,8 +114,7 @@ class DocumentWriter:
             lines = [f"class {name}(TypedDict):"]
             for field in dataclasses.fields(view):
                 hint = self.translate(field.type)
-                has_default = (field.default, field.default_factory) != (dataclasses.MISSING, dataclasses.MISSING)
-                if has_default and field.name != "schema":
+                if may_be_missing(view, field):
                     hint = f"NotRequired[{hint}]"
                 lines.append(f"    {field.name}: {hint}")
             self.sources[view] = "\n".join(lines) + "\n"

@@ -16,6 +16,7 @@ from coterie.cluster.status_views import IsolationView
 class Health:
     """The result of a health check. Unlike the status, its cost does not grow with the history."""
 
+    version: str
     isolation: IsolationView | None = None
     status: Literal["ok"] = "ok"
     schema: Literal["coterie.health/1"] = "coterie.health/1"

@@ -263,14 +263,12 @@ def upload_tree(
 
     if contains_home(root):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
-    status = client.status()  # also fails before archiving a large tree if the daemon is not running
-    for_older = is_long_lived or not status.get("accepts_packed_trees")
+    client.health()  # fails before archiving a large tree if the daemon is not running
     # Only a tree without any plain files is recognized as one that needs git, and Git LFS files are always plain.
-    for_older = for_older or (bool(workflow) and find_requirements(root, [workflow]).lfs_files)
-    may_limit = not is_long_lived and status.get("accepts_limited_history", False)
-    pack = partial(pack_for_run, value_files=value_files, event="" if is_long_lived else event, may_limit=may_limit)
+    is_plain = is_long_lived or (bool(workflow) and find_requirements(root, [workflow]).lfs_files)
+    pack = partial(pack_for_run, value_files=value_files, event="" if is_long_lived else event)
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
-        for name in pack(root, tar, [workflow], for_older) if workflow else pack_source(root, tar).skipped:
+        for name in pack(root, tar, [workflow], is_plain) if workflow else pack_source(root, tar).skipped:
             on_warning(f"excluded from the source tree: {name}")
         return client.upload(tar)

@@ -2,7 +2,7 @@
 
 Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
 At run time a document is the plain dict that the daemon sent, so keys from a newer daemon are preserved.
-A `NotRequired` key has a default in its view, and an older daemon may omit it.
+A `NotRequired` key is missing from local runs, or from the responses of the last release's daemon.
 """
 
 from typing import Any, Literal, NotRequired, TypedDict
@@ -14,7 +14,7 @@ class IsolationDocument(TypedDict):
     refused: dict[str, str]
     problem: str
     remedy: str
-    loss: NotRequired[str]
+    loss: str
 
 
 class KeptDocument(TypedDict):
@@ -52,34 +52,34 @@ class StatusDocument(TypedDict):
     runs: dict[str, int]
     running: list[str]
     data_dir: str
-    isolation: NotRequired[IsolationDocument | None]
-    approvals: NotRequired[list[str]]
-    kept_for: NotRequired[list[KeptDocument]]
-    kept_bytes_max: NotRequired[int]
-    found_bytes: NotRequired[int]
-    tasks: NotRequired[dict[str, int]]
-    workers: NotRequired[int]
-    duties: NotRequired[list[str]]
-    dashboard: NotRequired[str]
-    draining: NotRequired[bool]
-    paused: NotRequired[str]
-    twin: NotRequired[str]
-    outdated: NotRequired[list[str]]
-    unsafe_members: NotRequired[str]
-    old_runs: NotRequired[str]
-    is_excerpt: NotRequired[bool]
-    voters: NotRequired[list[str]]
-    missing_voters: NotRequired[list[str]]
-    lacks_history: NotRequired[bool]
-    unverified_removal: NotRequired[str]
-    pauses: NotRequired[list[PauseDocument]]
-    to_upgrade: NotRequired[list[str]]
-    voters_warning: NotRequired[str]
-    voters_fix: NotRequired[str]
-    is_synced: NotRequired[bool]
-    vanished: NotRequired[int]
-    accepts_packed_trees: NotRequired[bool]
-    accepts_limited_history: NotRequired[bool]
+    isolation: IsolationDocument | None
+    approvals: list[str]
+    kept_for: list[KeptDocument]
+    kept_bytes_max: int
+    found_bytes: int
+    tasks: dict[str, int]
+    workers: int
+    duties: list[str]
+    dashboard: str
+    draining: bool
+    paused: str
+    twin: str
+    outdated: list[str]
+    unsafe_members: str
+    old_runs: str
+    is_excerpt: bool
+    voters: list[str]
+    missing_voters: list[str]
+    lacks_history: bool
+    unverified_removal: str
+    pauses: list[PauseDocument]
+    to_upgrade: list[str]
+    voters_warning: str
+    voters_fix: str
+    is_synced: bool
+    vanished: int
+    accepts_packed_trees: bool
+    accepts_limited_history: bool
     schema: Literal["coterie.status/1"]
 
 
@@ -112,14 +112,14 @@ class MemberDocument(TypedDict):
     connected: bool
     seen_s: float | None
     addresses: list[str]
-    reached_at: NotRequired[str | None]
-    ahead_s: NotRequired[float | None]
-    draining: NotRequired[bool]
-    paused: NotRequired[str]
-    capacity: NotRequired[CapacityDocument | None]
-    version: NotRequired[str]
-    is_voter: NotRequired[bool]
-    is_temporary: NotRequired[bool]
+    reached_at: str | None
+    ahead_s: float | None
+    draining: bool
+    paused: str
+    capacity: CapacityDocument | None
+    version: str
+    is_voter: bool
+    is_temporary: bool
 
 
 class FormerMemberDocument(TypedDict):
@@ -137,8 +137,8 @@ class SharedInvitationDocument(TypedDict):
 
 class MembersDocument(TypedDict):
     members: list[MemberDocument]
-    shared_invitations: NotRequired[list[SharedInvitationDocument]]
-    former: NotRequired[list[FormerMemberDocument]]
+    shared_invitations: list[SharedInvitationDocument]
+    former: list[FormerMemberDocument]
     schema: Literal["coterie.members/1"]
 
 
@@ -149,10 +149,10 @@ class ClockDocument(TypedDict):
     digest: str
     events: int
     pending: int
-    bytes: NotRequired[int]
-    forgotten_until: NotRequired[str | None]
-    held_up_by: NotRequired[str | None]
-    is_excerpt: NotRequired[bool]
+    bytes: int
+    forgotten_until: str | None
+    held_up_by: str | None
+    is_excerpt: bool
     schema: Literal["coterie.clock/1"]
 
 
@@ -258,7 +258,7 @@ class FailedItemDocument(TypedDict):
 class NamedItemDocument(TypedDict):
     number: int
     text: str
-    record: NotRequired[int]
+    record: int
 
 
 class ErrorGroupDocument(TypedDict):
@@ -282,13 +282,13 @@ class MapDocument(TypedDict):
     failures: list[FailedItemDocument]
     parts: list[str]
     troubled_parts: list[str]
-    output_bytes: NotRequired[int | None]
-    dispatcher: NotRequired[str]
-    problem: NotRequired[str]
-    errors: NotRequired[list[ErrorGroupDocument]]
-    machines: NotRequired[list[MapMachineDocument]]
-    history: NotRequired[list[list[Any]]]
-    has_outputs: NotRequired[bool]
+    output_bytes: int | None
+    dispatcher: str
+    problem: str
+    errors: list[ErrorGroupDocument]
+    machines: list[MapMachineDocument]
+    history: list[list[Any]]
+    has_outputs: bool
 
 
 class RunDocument(TypedDict):
@@ -337,12 +337,12 @@ class RunsDocument(TypedDict):
 class AnnotationDocument(TypedDict):
     level: Literal["error", "warning", "notice"]
     message: str
-    title: NotRequired[str]
-    file: NotRequired[str]
-    line: NotRequired[int | None]
-    end_line: NotRequired[int | None]
-    column: NotRequired[int | None]
-    end_column: NotRequired[int | None]
+    title: str
+    file: str
+    line: int | None
+    end_line: int | None
+    column: int | None
+    end_column: int | None
 
 
 class LineRangeDocument(TypedDict):
@@ -360,10 +360,10 @@ class StepDocument(TypedDict):
     reason: str
     annotations: list[AnnotationDocument]
     summary: str | None
-    cpu_s: NotRequired[float | None]
-    peak_memory: NotRequired[int | None]
-    cause: NotRequired[str]
-    line_ranges: NotRequired[list[LineRangeDocument]]
+    cpu_s: float | None
+    peak_memory: int | None
+    cause: str
+    line_ranges: list[LineRangeDocument]
 
 
 class FailedTestDocument(TypedDict):
@@ -379,14 +379,14 @@ class JobTestsDocument(TypedDict):
     skipped: int
     failures: list[FailedTestDocument]
     problem: str
-    suite: NotRequired[str]
+    suite: str
 
 
 class JobStepsDocument(TypedDict):
     id: str
     steps: list[StepDocument]
     missing: str
-    tests: NotRequired[JobTestsDocument | None]
+    tests: JobTestsDocument | None
 
 
 class RunStepsDocument(TypedDict):
@@ -415,8 +415,9 @@ class CopiesDocument(TypedDict):
 
 
 class HealthDocument(TypedDict):
-    isolation: NotRequired[IsolationDocument | None]
-    status: NotRequired[Literal["ok"]]
+    version: NotRequired[str]
+    isolation: IsolationDocument | None
+    status: Literal["ok"]
     schema: Literal["coterie.health/1"]
 
 
@@ -438,8 +439,8 @@ class InviteDocument(TypedDict):
     labels: list[str]
     uses: int
     expires_at: str
-    long_token: NotRequired[str]
-    is_server: NotRequired[bool]
+    long_token: str
+    is_server: bool
     schema: Literal["coterie.invite/1"]
 
 
@@ -448,10 +449,10 @@ class VerifyDocument(TypedDict):
     live_digest: str
     rebuilt_digest: str
     problems: list[str]
-    blobs: NotRequired[int]
-    damaged_blobs: NotRequired[int]
-    states: NotRequired[int]
-    damaged_states: NotRequired[int]
+    blobs: int
+    damaged_blobs: int
+    states: int
+    damaged_states: int
     schema: Literal["coterie.verify/1"]
 
 
@@ -465,12 +466,12 @@ class ValueDocument(TypedDict):
     environment: str
     updated_at: str
     value: str | None
-    repository: NotRequired[str]
-    is_shared: NotRequired[bool]
-    is_orphaned: NotRequired[bool]
-    is_pattern: NotRequired[bool]
-    includes_public: NotRequired[bool]
-    matches: NotRequired[list[str]]
+    repository: str
+    is_shared: bool
+    is_orphaned: bool
+    is_pattern: bool
+    includes_public: bool
+    matches: list[str]
 
 
 class ValuesDocument(TypedDict):
@@ -484,14 +485,14 @@ class EnvironmentDocument(TypedDict):
     branches: list[str]
     tags: list[str]
     approvers: list[str]
-    protected: NotRequired[bool | None]
-    prevent_self_review: NotRequired[bool]
-    is_shared: NotRequired[bool]
-    is_orphaned: NotRequired[bool]
-    closes: NotRequired[list[str]]
-    warnings: NotRequired[list[str]]
-    is_pattern: NotRequired[bool]
-    matches: NotRequired[list[str]]
+    protected: bool | None
+    prevent_self_review: bool
+    is_shared: bool
+    is_orphaned: bool
+    closes: list[str]
+    warnings: list[str]
+    is_pattern: bool
+    matches: list[str]
     schema: Literal["coterie.environment/1"]
 
 
@@ -504,7 +505,7 @@ class SecretProtectionDocument(TypedDict):
     secret: ValueDocument
     repository: str
     access: Literal["orphaned", "closed", "restricted", "open"]
-    rules: NotRequired[EnvironmentDocument | None]
+    rules: EnvironmentDocument | None
 
 
 class ProtectionDocument(TypedDict):
@@ -518,7 +519,7 @@ class CheckDocument(TypedDict):
     name: str
     level: Literal["ok", "warn", "fail"]
     value: str
-    fix: NotRequired[str]
+    fix: str
 
 
 class ChecksDocument(TypedDict):
@@ -661,8 +662,8 @@ class RegistrationDocument(TypedDict):
     last_run: str | None
     last_status: str | None
     last_at: str | None
-    last_conclusion: NotRequired[str | None]
-    title: NotRequired[str]
+    last_conclusion: str | None
+    title: str
     schema: Literal["coterie.registration/1"]
 
 
@@ -681,7 +682,7 @@ class OutcomeDocument(TypedDict):
     workflow: str
     run: str | None
     reason: str
-    error: NotRequired[OutcomeErrorDocument | None]
+    error: OutcomeErrorDocument | None
 
 
 class OutcomesDocument(TypedDict):
@@ -697,26 +698,26 @@ class RepositoryDocument(TypedDict):
     refs: int
     looked_at: str | None
     problem: str
-    bound_names: NotRequired[list[str]]
-    id: NotRequired[str]
-    mode: NotRequired[str]
-    host_type: NotRequired[str]
-    url: NotRequired[str]
-    state: NotRequired[str]
-    polled_by: NotRequired[str]
-    pollers: NotRequired[list[str]]
-    problems: NotRequired[list[str]]
-    unserved_events: NotRequired[list[str]]
-    pull_requests: NotRequired[list[int]]
-    default_permissions: NotRequired[str]
-    reuses_results: NotRequired[bool]
-    shares_workflows: NotRequired[bool]
-    is_public: NotRequired[bool]
-    warnings: NotRequired[list[str]]
-    runs_all_workflows: NotRequired[bool]
-    comment_commands: NotRequired[bool]
-    is_shared: NotRequired[bool]
-    notes: NotRequired[list[str]]
+    bound_names: list[str]
+    id: str
+    mode: str
+    host_type: str
+    url: str
+    state: str
+    polled_by: str
+    pollers: list[str]
+    problems: list[str]
+    unserved_events: list[str]
+    pull_requests: list[int]
+    default_permissions: str
+    reuses_results: bool
+    shares_workflows: bool
+    is_public: bool
+    warnings: list[str]
+    runs_all_workflows: bool
+    comment_commands: bool
+    is_shared: bool
+    notes: list[str]
     schema: Literal["coterie.repository/1"]
 
 
@@ -733,16 +734,16 @@ class PatternDocument(TypedDict):
     polled_by: str
     problems: list[str]
     waiting: list[WaitingRepositoryDocument]
-    selected: NotRequired[dict[str, str]]
-    removed: NotRequired[list[str]]
-    notes: NotRequired[list[str]]
-    owner_secrets: NotRequired[list[str]]
+    selected: dict[str, str]
+    removed: list[str]
+    notes: list[str]
+    owner_secrets: list[str]
     schema: Literal["coterie.repository-pattern/1"]
 
 
 class RepositoriesDocument(TypedDict):
     repositories: list[RepositoryDocument]
-    patterns: NotRequired[list[PatternDocument]]
+    patterns: list[PatternDocument]
     schema: Literal["coterie.repositories/1"]
 
 
@@ -809,14 +810,14 @@ class RunnerQueueDocument(TypedDict):
     place: str
     label: str
     listener: str
-    is_here: NotRequired[bool]
-    silent_s: NotRequired[float | None]
-    jobs: NotRequired[int | None]
-    capacity: NotRequired[int | None]
-    waiting: NotRequired[int | None]
-    running: NotRequired[int | None]
-    problem: NotRequired[str]
-    is_unread: NotRequired[bool]
+    is_here: bool
+    silent_s: float | None
+    jobs: int | None
+    capacity: int | None
+    waiting: int | None
+    running: int | None
+    problem: str
+    is_unread: bool
 
 
 class WebhookDocument(TypedDict):
@@ -833,8 +834,8 @@ class DiscoveryDocument(TypedDict):
     owners: list[OwnerDocument]
     repositories: list[LookedAfterDocument]
     webhook: WebhookDocument | None
-    unreported: NotRequired[dict[str, str]]
-    runner_queues: NotRequired[list[RunnerQueueDocument]]
+    unreported: dict[str, str]
+    runner_queues: list[RunnerQueueDocument]
     schema: Literal["coterie.github/1"]
 
 
@@ -867,7 +868,7 @@ class BlobDocument(TypedDict):
 class OwnAddressDocument(TypedDict):
     address: str
     source: Literal["configured", "mapped", "observed", "listened", "relayed"]
-    detail: NotRequired[str]
+    detail: str
 
 
 class PathReportDocument(TypedDict):
@@ -919,8 +920,8 @@ class BootstrapReportDocument(TypedDict):
 class DialReportDocument(TypedDict):
     address: str
     is_local: bool
-    error: NotRequired[str]
-    is_proxied: NotRequired[bool]
+    error: str
+    is_proxied: bool
 
 
 class UnreachedReportDocument(TypedDict):
@@ -931,16 +932,16 @@ class UnreachedReportDocument(TypedDict):
 class ConnectionsReportDocument(TypedDict):
     members: list[str]
     strangers: int
-    other_keys: NotRequired[int]
-    paths: NotRequired[list[PathReportDocument]]
-    unreached: NotRequired[list[UnreachedReportDocument]]
+    other_keys: int
+    paths: list[PathReportDocument]
+    unreached: list[UnreachedReportDocument]
 
 
 class RelayReportDocument(TypedDict):
     relays: list[str]
     peers: list[str]
     serving: int | None
-    reason: NotRequired[str]
+    reason: str
 
 
 class NetworkReportDocument(TypedDict):
@@ -969,7 +970,7 @@ class NetworkDocument(TypedDict):
     verdict: VerdictDocument
     report: NetworkReportDocument
     others: int
-    is_joining: NotRequired[bool]
+    is_joining: bool
     schema: Literal["coterie.network/1"]
 
 
@@ -997,7 +998,7 @@ class ShellAccessDocument(TypedDict):
 class ServedJobsDocument(TypedDict):
     kept_since: str
     jobs: list[ServedJobDocument]
-    shells: NotRequired[list[ShellAccessDocument]]
+    shells: list[ShellAccessDocument]
     schema: Literal["coterie.served-jobs/1"]
 
 
@@ -1014,13 +1015,13 @@ class TaskDocument(TypedDict):
     worker_name: str | None
     attempt: int
     reason: str
-    key: NotRequired[str]
-    setback: NotRequired[str]
-    priority_now: NotRequired[float | None]
-    input: NotRequired[Any]
-    output: NotRequired[Any]
-    parent_run: NotRequired[str]
-    signer: NotRequired[str]
+    key: str
+    setback: str
+    priority_now: float | None
+    input: Any
+    output: Any
+    parent_run: str
+    signer: str
     schema: Literal["coterie.task/1"]
 
 
@@ -1030,7 +1031,7 @@ class TasksDocument(TypedDict):
 
 
 class NextTaskDocument(TypedDict):
-    task: NotRequired[TaskDocument | None]
+    task: TaskDocument | None
     schema: Literal["coterie.next-task/1"]
 
 
@@ -1054,7 +1055,7 @@ class FailureDocument(TypedDict):
     file: str
     line: int | None
     log_line: int | None
-    job_name: NotRequired[str]
+    job_name: str
 
 
 class BreakageDocument(TypedDict):
@@ -1063,7 +1064,7 @@ class BreakageDocument(TypedDict):
     commits: list[CommitDocument]
     is_complete: bool
     compare_url: str
-    next_success: NotRequired[str | None]
+    next_success: str | None
 
 
 class RunRowDocument(TypedDict):
@@ -1081,34 +1082,34 @@ class RunRowDocument(TypedDict):
     jobs: dict[str, int]
     failure: FailureDocument | None
     why: str | None
-    is_trial: NotRequired[bool]
-    is_debug: NotRequired[bool]
-    is_shadow: NotRequired[bool]
-    is_provisional: NotRequired[bool]
-    repository: NotRequired[str]
-    file: NotRequired[str]
-    actor: NotRequired[str]
-    head: NotRequired[str]
-    head_branch: NotRequired[str]
-    pull_request: NotRequired[int]
-    run_attempt: NotRequired[int]
-    is_automatic: NotRequired[bool]
-    awaits_approval: NotRequired[bool]
-    may_cancel: NotRequired[bool]
-    commit_url: NotRequired[str]
-    pull_request_url: NotRequired[str]
-    requested_by: NotRequired[str]
-    person: NotRequired[str]
-    inputs: NotRequired[dict[str, str] | None]
-    breakage: NotRequired[BreakageDocument | None]
-    obsolete_reason: NotRequired[str]
-    cancelled_by: NotRequired[str]
-    cancelled_at: NotRequired[str | None]
-    shown_jobs: NotRequired[dict[str, int] | None]
-    run_number: NotRequired[int]
-    is_rollback: NotRequired[bool]
-    items: NotRequired[str]
-    is_command: NotRequired[bool]
+    is_trial: bool
+    is_debug: bool
+    is_shadow: bool
+    is_provisional: bool
+    repository: str
+    file: str
+    actor: str
+    head: str
+    head_branch: str
+    pull_request: int
+    run_attempt: int
+    is_automatic: bool
+    awaits_approval: bool
+    may_cancel: bool
+    commit_url: str
+    pull_request_url: str
+    requested_by: str
+    person: str
+    inputs: dict[str, str] | None
+    breakage: BreakageDocument | None
+    obsolete_reason: str
+    cancelled_by: str
+    cancelled_at: str | None
+    shown_jobs: dict[str, int] | None
+    run_number: int
+    is_rollback: bool
+    items: str
+    is_command: bool
     schema: Literal["coterie.run-row/1"]
 
 
@@ -1118,8 +1119,8 @@ class RunRowsDocument(TypedDict):
     workflows: list[str]
     branches: list[str]
     tags: list[str]
-    again_s: NotRequired[float | None]
-    repositories: NotRequired[list[str]]
+    again_s: float | None
+    repositories: list[str]
     schema: Literal["coterie.run-rows/1"]
 
 
@@ -1157,20 +1158,20 @@ class DeploymentDocument(TypedDict):
     requested_by: str
     approval: str
     is_trial: bool
-    is_interrupted: NotRequired[bool]
-    job_name: NotRequired[str]
-    machine: NotRequired[str]
+    is_interrupted: bool
+    job_name: str
+    machine: str
 
 
 class PendingDeploymentDocument(TypedDict):
     environment: str
     current: DeploymentDocument | None
-    commits: NotRequired[list[CommitDocument]]
-    is_complete: NotRequired[bool]
-    is_rollback: NotRequired[bool]
-    compare_url: NotRequired[str]
-    overtaken_by: NotRequired[str | None]
-    interrupted: NotRequired[DeploymentDocument | None]
+    commits: list[CommitDocument]
+    is_complete: bool
+    is_rollback: bool
+    compare_url: str
+    overtaken_by: str | None
+    interrupted: DeploymentDocument | None
 
 
 class PendingDeploymentsDocument(TypedDict):
@@ -1183,7 +1184,7 @@ class EnvironmentHistoryDocument(TypedDict):
     environment: str
     current: DeploymentDocument | None
     history: list[DeploymentDocument]
-    interrupted: NotRequired[DeploymentDocument | None]
+    interrupted: DeploymentDocument | None
 
 
 class WaitingDeploymentDocument(TypedDict):
@@ -1199,7 +1200,7 @@ class WaitingDeploymentDocument(TypedDict):
 class DeploymentsDocument(TypedDict):
     repository: str
     environments: list[EnvironmentHistoryDocument]
-    waiting: NotRequired[list[WaitingDeploymentDocument]]
+    waiting: list[WaitingDeploymentDocument]
     schema: Literal["coterie.deployments/1"]
 
 
@@ -1239,8 +1240,8 @@ class ReadableSecretDocument(TypedDict):
     name: str
     environment: str
     of: list[str]
-    is_shared: NotRequired[bool]
-    is_removed: NotRequired[bool]
+    is_shared: bool
+    is_removed: bool
 
 
 class CredentialDocument(TypedDict):
@@ -1252,11 +1253,11 @@ class RemovalDocument(TypedDict):
     peer: str
     name: str
     secrets: list[ReadableSecretDocument]
-    unnamed: NotRequired[int]
-    unaware: NotRequired[list[str]]
-    was_signer: NotRequired[bool]
-    credentials: NotRequired[list[CredentialDocument]]
-    lost_files: NotRequired[LostFilesDocument | None]
+    unnamed: int
+    unaware: list[str]
+    was_signer: bool
+    credentials: list[CredentialDocument]
+    lost_files: LostFilesDocument | None
     schema: Literal["coterie.removal/1"]
 
 
@@ -1275,7 +1276,7 @@ class ReplacementDocument(TypedDict):
     token: str
     expires_at: str
     removal: RemovalDocument
-    roles_to_set: NotRequired[list[str]]
+    roles_to_set: list[str]
     schema: Literal["coterie.replacement/1"]
 
 
@@ -1284,11 +1285,11 @@ class RolesDocument(TypedDict):
     name: str
     roles: list[str]
     invites: bool
-    unaware: NotRequired[list[str]]
-    was_signer: NotRequired[bool]
-    credentials: NotRequired[list[CredentialDocument]]
-    warning: NotRequired[str]
-    lost_roles: NotRequired[list[str]]
+    unaware: list[str]
+    was_signer: bool
+    credentials: list[CredentialDocument]
+    warning: str
+    lost_roles: list[str]
     schema: Literal["coterie.roles/1"]
 
 
@@ -1302,18 +1303,18 @@ class VoterDocument(TypedDict):
     peer: str
     name: str
     reachable: bool
-    restored: NotRequired[bool]
+    restored: bool
 
 
 class VotersDocument(TypedDict):
     voters: list[VoterDocument]
     has_quorum: bool
     named: bool
-    forced_by: NotRequired[str | None]
-    pending: NotRequired[list[VoterDocument]]
-    outdated: NotRequired[list[str]]
-    servers: NotRequired[list[VoterDocument]]
-    follows_servers: NotRequired[bool]
+    forced_by: str | None
+    pending: list[VoterDocument]
+    outdated: list[str]
+    servers: list[VoterDocument]
+    follows_servers: bool
     schema: Literal["coterie.voters/1"]
 
 
@@ -1339,10 +1340,10 @@ class RecoveryDocument(TypedDict):
 class LeavingDocument(TypedDict):
     coterie_name: str
     data_dir: str
-    was_signer: NotRequired[bool]
-    credentials: NotRequired[list[CredentialDocument]]
-    secrets: NotRequired[list[ReadableSecretDocument]]
-    unnamed: NotRequired[int]
+    was_signer: bool
+    credentials: list[CredentialDocument]
+    secrets: list[ReadableSecretDocument]
+    unnamed: int
     schema: Literal["coterie.leaving/1"]
 
 
@@ -1355,7 +1356,7 @@ class PartDocument(TypedDict):
     name: str
     bytes: int
     bound: str
-    files: NotRequired[int | None]
+    files: int | None
 
 
 class DiskDocument(TypedDict):
@@ -1367,7 +1368,7 @@ class DiskDocument(TypedDict):
     workflows: list[WorkflowSizeDocument]
     kept_runs: list[str]
     found_bytes: int
-    single_copies: NotRequired[SingleCopiesDocument | None]
+    single_copies: SingleCopiesDocument | None
     schema: Literal["coterie.disk/1"]
 
 

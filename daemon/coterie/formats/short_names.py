@@ -66,7 +66,7 @@ def parse_run_name(text: str) -> RunName | None:
 
 
 def name_run(workflow: str, number: int | None) -> str:
-    """Return a name such as `CI #42`. An older daemon omits the number, and so does one without the run's plan."""
+    """Return a name such as `CI #42`. A daemon without the run's plan omits the number."""
     return f"{workflow} #{number}" if number else workflow
 
 

@@ -211,7 +211,7 @@ def _list_members() -> list[DiscoveredPeer]:
             DiscoveredPeer(
                 member["peer"],
                 member["name"],
-                _join_address(member.get("reached_at") or next(iter(member["addresses"]), ""), member["peer"]),
+                _join_address(member["reached_at"] or next(iter(member["addresses"]), ""), member["peer"]),
                 member["connected"],
             )
             for member in find_client(None).members()["members"]

@@ -10,10 +10,8 @@ from typing import Final, Literal
 
 import trio
 
-from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.cli.workflow.submission import build_submission
 from coterie.client.calls.client import Client, DaemonNotRunning
-from coterie.client.calls.connection import RequestRejected
 from coterie.forge.credentials.tokens import find_token
 from coterie.forge.hosts import Host
 from coterie.forge.sync.mirrors import FETCH_S_MAX, Mirrors, RemoteRepository
@@ -56,10 +54,6 @@ async def start_run(client: Client, discovery: WorkflowDiscovery) -> RunOutcome:
         status = client.start_discovered_run(request)
     except DaemonNotRunning:
         return "no daemon"
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return "no daemon"  # Older daemons do not run discovered workflows.
     if status["run"] or not status["allowed"]:
         return "started earlier" if status["run"] else "not allowed"
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:

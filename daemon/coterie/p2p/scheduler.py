@@ -103,7 +103,7 @@ class P2PWorkflowScheduler:
         if not isinstance(task, P2PTask) or self._tasks.find(_build_task_key(task.task_id), TAG) is not None:
             return False
         name, priority = str(task.name or task.task_id), urgency_to_priority(task.priority)
-        # Workers of earlier releases reject unknown fields.
+        # `assigned_peer` follows from the task's state.
         fields = {key: value for key, value in task.to_dict().items() if key != "assigned_peer"}
         try:
             self._tasks.submit(name, fields, [TAG], priority, _build_task_key(task.task_id))

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from coterie.client.calls.client import Client, DaemonNotRunning
-from coterie.client.calls.connection import OptionalRoute, RequestRejected, build_no_job_access_error
+from coterie.client.calls.connection import RequestRejected, build_no_job_access_error
 from coterie.formats.documents import TaskDocument
 from coterie.p2p.clock import MerkleClock, to_canonical_json, to_encodable_str
 from coterie.p2p.local_tasks import LocalTasks
@@ -213,7 +213,7 @@ class CombinedTasks:
     def _get_stores(self) -> list[TaskStore]:
         if self._client is None or self._shared is None:
             return [self._local]
-        with suppress(DaemonNotRunning), OptionalRoute():
+        with suppress(DaemonNotRunning):
             self._client.tasks(1)
             return [self._local, self._shared]
         return [self._local]

@@ -52,20 +52,19 @@ def pack_for_run(
     value_files: Collection[Path] = (),
     *,
     event: str = "",
-    may_limit: bool = True,
 ) -> tuple[str, ...]:
     """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
 
     `workflows` has the texts of the run's workflows. Content that git has is normally stored only in the git pack. If
-    `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, the only
-    form that release 0.1.0 reads. `value_files` and the default files of secrets and variables are included only as
-    they were committed. `may_limit` is false if a release before 0.5.0 may read it. Raise UserError on failure.
+    `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, which
+    a machine without git can read. `value_files` and the default files of secrets and variables are included only as
+    they were committed. Raise UserError on failure.
     """
     from coterie.source.requirements import find_requirements  # lazy: `coterie exec` parses no workflow
 
     required, has_remote = find_requirements(root, workflows, event), bool(get_origin_url(root))
     # Without a remote, steps can fetch only what is packed. A named ref may exist only in this clone.
-    depth = required.choose_depth(may_limit and has_remote and not required.names_ref)
+    depth = required.choose_depth(has_remote and not required.names_ref)
     depth = depth if has_remote or not is_small(root) else 0
     append = partial(
         append_history, out, root, depth, value_files=find_value_files(root, value_files), tags=required.tags

@@ -8,12 +8,14 @@ import pytest
 
 from coterie.client.calls.client import Client, find_client
 from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.triggers.views import RepositoryView
 from coterie.features.prediction.doctor import check_workflows
 from coterie.settings.settings import Settings
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import PEER, FakeDaemon, serve_fake_daemon
 from support.fake_triggers import APP, NIGHTLY, FakeTriggers
 from support.git_repository import WorkTree
+from support.view_defaults import with_defaults
 
 ADDED, OTHER_ADDED = "git.example.org/acme/app", "git.example.org/acme/web"
 
@@ -46,7 +48,7 @@ def test_a_clones_directory_is_not_mistaken_for_the_added_repository(cli: Cli, t
 def test_a_secret_accepts_the_short_name_of_a_recorded_repository(
     cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    recorded = {"repository": "shop", "bound_names": [ADDED]}
+    recorded = with_defaults(RepositoryView, {"repository": "shop", "bound_names": [ADDED]})
     monkeypatch.setattr(Client, "repositories", lambda _: {"repositories": [recorded]})
     assert cli("variable", "set", "A", "1", "-r", ADDED).code == 0
     assert cli("variable", "list", "-r", "shop").lines[1].split()[0] == "A"

@@ -19,10 +19,13 @@ from coterie.cli.runs.list_filters import parse_filters
 from coterie.cli.runs.list_repositories import resolve_repository
 from coterie.cli.runs.reasons import explain_commit
 from coterie.client.calls.client import Client
+from coterie.cluster.overview.views import RunRow
+from coterie.cluster.triggers.views import RepositoryView
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
 from support.cli_runner import run_command
 from support.git_repository import WorkTree
+from support.view_defaults import with_defaults
 
 LONG_AGO = "2020-01-01T00:00:00.000Z"
 
@@ -62,13 +65,18 @@ class ScriptedClient:
         return {"repositories": [{"repository": "example.org/acme/app", **state}]}
 
     def repositories(self) -> dict[str, Any]:
-        return {"repositories": [{"repository": "example.org/acme/app"}, {"repository": "example.org/fork/app"}]}
+        names = ("example.org/acme/app", "example.org/fork/app")
+        return {
+            "repositories": [
+                with_defaults(RepositoryView, {"repository": name, "default_branch": ""}) for name in names
+            ]
+        }
 
 
 def make_row(run: str, **changes: object) -> dict[str, Any]:
     names = {"repository": "example.org/acme/app", "file": "ci.yml", "event": "push", "branch": "feature", "tag": ""}
     origin = {"head_branch": "", "pull_request": 0, "is_automatic": True, "run_attempt": 1}
-    return {"run": run, "ended_at": None, **names, **origin, **changes}
+    return with_defaults(RunRow, {"run": run, "ended_at": None, **names, **origin, **changes})
 
 
 def watch(clone: Clone, *polls: list[dict[str, Any]], active: tuple[str, ...] = (), wait_s: float = 30) -> list[str]:

@@ -87,10 +87,9 @@ def test_submit_sends_the_repository_if_rules_are_scoped_to_one(
 ) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.write({"ci.yml": "on: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n"})
-    for repository in ("", "github.com/acme/app"):
-        fake_daemon.environments.set(EnvironmentView("prod", repository, ("main",), (), ()))
-        assert cli("workflow", "submit", str(work.directory / "ci.yml")).code == 0
-    assert [request.repositories for request in fake_daemon.submitted] == [(), (str(work.directory),)]
+    fake_daemon.environments.set(EnvironmentView("prod", "github.com/acme/app", ("main",), (), ()))
+    assert cli("workflow", "submit", str(work.directory / "ci.yml")).code == 0
+    assert [request.repositories for request in fake_daemon.submitted] == [(str(work.directory),)]
 
 
 def test_an_approver_sees_the_inputs(cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -60,7 +60,7 @@ def test_counts_and_ids() -> None:
 
 def test_disambiguates_peers_with_the_same_name() -> None:
     members = [{"peer": "xx11111111", "name": "box"}, {"peer": "xx22222222", "name": "box"}, {"peer": "c", "name": "d"}]
-    names = map_peer_names({"members": members})
+    names = map_peer_names({"members": members, "former": []})
     assert names == {"xx11111111": "box …11111111", "xx22222222": "box …22222222", "c": "d"}
 
 

@@ -1,9 +1,13 @@
 """Tests how `coterie list` describes a run."""
 
 from coterie.cli.render.run_list import describe_row
+from coterie.cluster.overview.views import RunRow
+from support.view_defaults import with_defaults
 
 TIME = "2020-01-01T00:00:00.000Z"
-ROW = dict.fromkeys(("run", "workflow", "branch", "tag", "title", "submitter", "event"), "a")
+ROW = with_defaults(
+    RunRow, dict.fromkeys(("run", "workflow", "branch", "tag", "title", "submitter", "event", "why"), "a")
+)
 ROW |= {"status": "success", "jobs": {"success": 1}, "failure": None, "submitted_at": TIME, "ended_at": TIME}
 
 

@@ -1,11 +1,13 @@
 """Tests the table that `coterie peer list` shows on a terminal."""
 
 from coterie.cli.cluster.member_tables import print_overview
+from coterie.cluster.members.views import MemberView
+from support.view_defaults import with_defaults
 
 
 def make_member(name: str, state: str, **changes) -> dict:
     member = {"name": name, "peer": name, "state": state, "roles": ["work"], "labels": ["linux", "containers"]}
-    return member | {"slots": 2, "free": 2, "connected": True, "seen_s": None} | changes
+    return with_defaults(MemberView, member | {"slots": 2, "free": 2, "connected": True, "seen_s": None} | changes)
 
 
 def test_a_machine_that_has_not_returned_since_a_restart_is_offline(capsys) -> None:

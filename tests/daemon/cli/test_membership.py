@@ -38,7 +38,6 @@ def test_remove_lists_the_secrets_to_rotate(cli: Cli, membership: FakeMembership
     assert result.out.splitlines() == ["DEPLOY_KEY (environment prod), set on alpha", "TOKEN, set on alpha, beta"]
     assert "removed laptop" in result.err
     assert "rotate them" in result.err
-    assert "attic: running an older release" in result.err
     assert "the secrets of 2 runs that this machine cannot decrypt" in result.err
     assert "the shared secrets that those runs received" in result.err
 

@@ -7,7 +7,9 @@ import pytest
 from coterie.cli.runs.command_logs import WorkLogs
 from coterie.cli.runs.logs import JobLogSource, print_logs
 from coterie.client.calls.client import RequestRejected
+from coterie.cluster.views import MapView
 from coterie_protocols.errors import NotFound, TryLater
+from support.view_defaults import with_defaults
 
 PILOT = {
     "id": "command--batch (001)",
@@ -17,12 +19,16 @@ PILOT = {
     "log": None,
     "attempts": [{"attempt": 1, "peer": "one", "status": "lost", "superseded": True}],
 }
-RUN = {"run": "run", "jobs": [PILOT], "maps": [{"id": "command", "dispatcher": "command", "parts": [PILOT["id"]]}]}
+RUN = {
+    "run": "run",
+    "jobs": [PILOT],
+    "maps": [with_defaults(MapView, {"id": "command", "dispatcher": "command", "parts": [PILOT["id"]]})],
+}
 
 
 def build_client(error) -> Mock:
     client = Mock()
-    client.members.return_value = {"members": []}
+    client.members.return_value = {"members": [], "former": []}
     client.log.side_effect = RequestRejected({"detail": "no log", "code": error.code, "exit_code": error.exit_code})
     return client
 

@@ -6,11 +6,13 @@ from functools import partial
 import pytest
 
 from coterie.cluster.health_checks import _check_added
+from coterie.cluster.secrets.views import ValueView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.formats.findings import group_findings
 from coterie_protocols.errors import UserError
 from support.cli_runner import Cli, run_command
 from support.fake_triggers import APP, MIGRATION, PATTERN, FakeTriggers
+from support.view_defaults import with_defaults
 
 NAMES = [f"github.com/acme/{name}" for name in ("api", "app", "site")]
 
@@ -30,7 +32,7 @@ class ScriptedDaemon:
         return {"repositories": [asdict(view) for view in views], "patterns": [asdict(PATTERN)]}
 
     def list_values(self, kind: str) -> dict:
-        entry = {"repository": "github.com/acme/*", "matches": NAMES[:1]}
+        entry = with_defaults(ValueView, {"repository": "github.com/acme/*", "matches": NAMES[:1]})
         return {"values": [{**entry, "name": "OWN"}, {**entry, "name": "EVERYONE", "is_shared": True}]}
 
     def post(self, path: str, body: dict, timeout_s: float) -> dict:

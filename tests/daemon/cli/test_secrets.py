@@ -193,13 +193,11 @@ def test_submit_sends_its_repository_and_uses_its_secrets(
     work.git("remote", "add", "origin", "git@github.com:acme/app.git")
     work.commit({"ci.yml": WORKFLOW})
     file = str(work.directory / "ci.yml")
-    assert cli("workflow", "submit", file).code == 0
     stores.secrets.set("TOKEN", "", "x", "github.com/acme/app")
     stores.secrets.set("OTHER", "", "x", "github.com/acme/web")
     stderr = cli("workflow", "submit", file).err
     assert ("secret TOKEN" in stderr, "secret OTHER" in stderr) == (False, True)
     assert [request.repositories for request in fake_daemon.submitted] == [
-        (),  # also accepted by older daemons
         ("github.com/acme/app", str(work.directory)),
     ]
 

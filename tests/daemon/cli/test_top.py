@@ -100,7 +100,17 @@ def test_sixty_machines_and_a_thousand_runs_fit_every_terminal(width: int, heigh
 
 def test_machines_keep_their_order_and_busy_ones_take_priority() -> None:
     def machine(number: int, running: int = 0, state: str = "alive") -> dict[str, Any]:
-        return {"peer": str(number), "name": f"m{number}", "state": state, "free": 1, "slots": 2, "running": running}
+        return {
+            "peer": str(number),
+            "name": f"m{number}",
+            "state": state,
+            "free": 1,
+            "slots": 2,
+            "running": running,
+            "capacity": None,
+            "paused": "",
+            "draining": False,
+        }
 
     machines = [machine(1), machine(2, 1), machine(3), machine(4, 2), machine(5, state="gone")]
     overview = {"coterie": "c", "machines": machines, "slots": 8, "free": 5, "waiting": 0}

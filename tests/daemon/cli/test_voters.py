@@ -6,10 +6,12 @@ from pathlib import Path
 import pytest
 
 from coterie.client.calls.client import Client
+from coterie.cluster.members.views import MemberView
 from coterie.cluster.members.voters import VotersView, VoterView
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 from support.fake_membership import PEER, FakeMembership
+from support.view_defaults import with_defaults
 
 
 @pytest.fixture
@@ -56,7 +58,7 @@ def test_only_a_forced_change_needs_confirmation(cli: Cli, membership: FakeMembe
 def test_recovery_does_not_ask_to_start_a_voter_that_was_removed(
     cli: Cli, membership: FakeMembership, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    member = {"name": "desk", "peer": PEER, "roles": ["admin", "work"], "state": "self"}
+    member = with_defaults(MemberView, {"name": "desk", "peer": PEER, "roles": ["admin", "work"], "state": "self"})
     monkeypatch.setattr(Client, "members", lambda _: {"members": [member]})
     membership.voters = VotersView((VoterView("attic", "attic", reachable=False),), has_quorum=False, named=False)
     output = cli("recovery", "status").out

@@ -99,7 +99,7 @@ NO_GPU = {"why": "does not offer gpu", "peers": [PEER, OTHER, "x", "y", "z"], "c
     ],
 )
 def test_explains_the_state_of_a_job(jobs: list[Any], why: str) -> None:
-    members = {"members": [make_member_document("alpha", PEER), make_member_document("beta", OTHER)]}
+    members = {"members": [make_member_document("alpha", PEER), make_member_document("beta", OTHER)], "former": []}
     document = explain_run(make_run_document(jobs), members, jobs[-1]["id"])
     assert [step["why"] for step in document["steps"]] == [why]
 
@@ -108,7 +108,9 @@ def test_queued_job_shows_its_priority_aging() -> None:
     waiting = make_run_document(
         [make_job_document("a", "queued", labels=[], priority_now=2.0), make_job_document("b", "queued", labels=[])]
     )
-    document = explain_run({**waiting, "priority": 3.0}, {"members": [make_member_document("alpha", PEER)]}, None)
+    document = explain_run(
+        {**waiting, "priority": 3.0}, {"members": [make_member_document("alpha", PEER)], "former": []}, None
+    )
     assert [step["why"] for step in document["steps"]] == [
         "about to be claimed\npriority raised from 3 to 2 while waiting",
         "about to be claimed",

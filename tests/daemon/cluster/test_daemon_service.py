@@ -196,10 +196,9 @@ def test_an_invited_admin_can_invite_others(tmp_path: Path) -> None:
     history.join(2, "admin")
     history.join(3, "admin", "work", issuer=2)
     invite = ServiceHarness(tmp_path, history, 3).service.invite(("work",), (), 1, 60)
-    for token, events in ((invite.token, 1), (invite.long_token, 4)):
-        joined = join(tmp_path / str(events), token, "new", (), 1)
-        assert joined.contacts.keys() == {key(3).peer_id}
-        assert len(joined.events) == events
+    joined = join(tmp_path / "new", invite.token, "new", (), 1)
+    assert joined.contacts.keys() == {key(3).peer_id}
+    assert invite.long_token == invite.token
 
 
 def test_only_admins_invite(tmp_path: Path) -> None:

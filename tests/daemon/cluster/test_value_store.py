@@ -117,19 +117,16 @@ def test_the_most_specific_repository_name_wins(tmp_path: Path) -> None:
     assert store.get_values([APP, "/srv/app"]) == {"": {"A": "clone"}}
 
 
-def test_format_2_is_used_only_while_repository_values_exist(tmp_path: Path) -> None:
-    store = open_store(tmp_path)
-    store.set("A", "", "1")
-    before = (tmp_path / "secrets.json").read_bytes()
-    assert json.loads(before)["format"] == "coterie.secrets/1"
-    store.set("A", "", "2", APP)
-    document = json.loads((tmp_path / "secrets.json").read_text())
-    assert (document["format"], document["values"][""]["A"]["value"]) == ("coterie.secrets/2", "1")
-    store.remove("A", "", APP)
-    assert (tmp_path / "secrets.json").read_bytes() == before
-
-
 def test_a_repository_without_a_host_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="'acme/app' does not identify a repository"):
         open_store(tmp_path).set("A", "", "hunter2", "acme/app")
     assert not (tmp_path / "secrets.json").exists()
+
+
+def test_format_1_is_read(tmp_path: Path) -> None:
+    stored = {"format": "coterie.secrets/1", "values": {"": {"A": {"value": "1", "updated": 5}}}}
+    (tmp_path / "secrets.json").write_text(json.dumps(stored))
+    open_store(tmp_path).set("B", "", "2")
+    document = json.loads((tmp_path / "secrets.json").read_text())
+    assert document["format"] == "coterie.secrets/2"
+    assert document["values"][""]["A"] == {"value": "1", "updated": 5}

@@ -66,13 +66,13 @@ def test_unpushed_commits_and_submodules_have_their_history(work: WorkTree, tmp_
 
 
 @pytest.mark.parametrize(
-    ("inputs", "accepts", "is_long_lived", "is_limited"),
-    [("", True, False, True), ("", False, False, False), ("", True, True, False), (", ref: old", True, False, False)],
+    ("inputs", "is_long_lived", "is_limited"),
+    [("", False, True), ("", True, False), (", ref: old", False, False)],
 )
 def test_a_submission_has_all_history_if_a_machine_may_need_it(
-    work: WorkTree, inputs: str, accepts: bool, is_long_lived: bool, is_limited: bool
+    work: WorkTree, inputs: str, is_long_lived: bool, is_limited: bool
 ) -> None:
-    client = Mock(status=lambda: {"accepts_limited_history": accepts}, upload=lambda tar: read_history(tar).shallow)
+    client = Mock(upload=lambda tar: read_history(tar).shallow)
     workflow = make_workflow(f"""fetch-depth: "${{{{ github.event_name == 'push' && 2 }}}}"{inputs}""")
     shallow = upload_tree(client, work.directory, workflow=workflow, event="push", is_long_lived=is_long_lived)
     assert shallow == ((work.git("rev-parse", "HEAD^"),) if is_limited else ())

@@ -65,7 +65,7 @@ OPENAPI_PATH = "/v1/openapi.json"
 
 def create_api(daemon: Daemon, services: ApiServices, uploads: Uploads, version: str) -> Api:
     """Create the API, with routes for `daemon` and for each service that is present."""
-    routes = _declare_routes(daemon, services, uploads)
+    routes = _declare_routes(daemon, services, uploads, version)
     app = create_app(routes, version)
     warning_sources = [service for service in (services.membership, services.settings) if service is not None]
     body_limits = {EXECUTIONS_PATH: DOCUMENT_BYTES_MAX}
@@ -100,9 +100,9 @@ def create_app(routes: Routes, version: str) -> FastAPI:
     return app
 
 
-def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads) -> Routes:
+def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads, version: str) -> Routes:
     routes = Routes()
-    _add_query_routes(routes, daemon)
+    _add_query_routes(routes, daemon, version)
     _add_action_routes(routes, daemon, uploads)
     _add_stream_routes(routes, daemon)
     add_value_routes(routes, daemon, services.shared_values, "secrets")
@@ -144,7 +144,7 @@ def _declare_routes(daemon: Daemon, services: ApiServices, uploads: Uploads) -> 
     return routes
 
 
-def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
+def _add_query_routes(routes: Routes, daemon: Daemon, version: str) -> None:
     @routes.get("/v1/status", DASHBOARD)
     async def status() -> status_views.StatusView:
         """Return a summary of the daemon's state."""
@@ -203,7 +203,7 @@ def _add_query_routes(routes: Routes, daemon: Daemon) -> None:
     @routes.get("/v1/health", DASHBOARD)
     async def health() -> Health:
         """Check that the daemon is serving requests."""
-        return Health(daemon.isolation)
+        return Health(version, daemon.isolation)
 
     @routes.get("/metrics")
     async def metrics() -> PlainTextResponse:

@@ -158,7 +158,7 @@ def _fetch_shared(file: Path | None) -> SharedSettingsDocument | None:
         client = get_client(None)
         client.on_warning = lambda _: None
         document: SharedSettingsDocument = client.get("/v1/settings/shared")
-    except (DaemonNotRunning, NotFound):  # an older daemon has no such route
+    except DaemonNotRunning:
         return None
     except UserError as error:
         print_message(f"cannot ask the daemon for shared settings: {error.message}")

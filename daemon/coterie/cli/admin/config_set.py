@@ -128,7 +128,7 @@ def _report_effect(path: Path, name: str) -> None:
 def _warn_about_shared_value(client: "Client", setting: str) -> None:
     try:
         shared: SharedSettingsDocument = client.get("/v1/settings/shared")
-    except UserError:  # a daemon that is older, or has not joined yet, has no shared settings
+    except UserError:  # a daemon that has not joined yet has no shared settings
         return
     for item in shared["settings"]:
         if item["name"].partition(".")[0] == setting and item["state"] == "overridden":

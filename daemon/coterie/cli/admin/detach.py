@@ -10,7 +10,6 @@ from typing import Final
 from coterie.app.detached_daemon import LOG_FILE, START_TIMEOUT_S, read_start_failure, start_detached
 from coterie.cli.options import get_client
 from coterie.cli.render.output import print_message, print_success
-from coterie.cli.runs.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import StatusDocument, StoppingDocument
 from coterie.sandbox.processes.process_calls import open_pidfd
@@ -73,7 +72,7 @@ def report_start(client: Client, pid: int, announce: Announcer = lambda _: None)
 
 def _warn_about_isolation(status: StatusDocument) -> None:
     """Say what jobs lose if a daemon that has just started has less than the best sandbox."""
-    if (isolation := status.get("isolation")) and (warning := isolation["problem"] or isolation.get("loss")):
+    if (isolation := status["isolation"]) and (warning := isolation["problem"] or isolation["loss"]):
         print_message(f"warning: {warning}\nfix: {isolation['remedy']}")
 
 
@@ -100,15 +99,7 @@ def restart_daemon(socket: Path | None) -> StatusDocument:
     """Restart the daemon, warn if it has a weaker sandbox, and return its new status."""
     client = get_client(socket)
     client.on_warning = lambda _: None  # the warning would ask for this restart
-    try:
-        stopping: StoppingDocument = client.post("/v1/restart")
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        raise UserError(
-            "the running daemon is from an earlier release, which cannot restart itself",
-            "run `coterie down`, then `coterie up -d`; for a service, run `systemctl restart coterie`",
-        ) from None
+    stopping: StoppingDocument = client.post("/v1/restart")
     status = _wait_for_status(client, stopping["pid"], RESTART_TIMEOUT_S, is_restarting=True)
     _warn_about_isolation(status)
     return status

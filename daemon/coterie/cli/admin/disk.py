@@ -203,7 +203,7 @@ def _print_usage(disk: DiskDocument) -> None:
     ]
     print_table(["category", "size", "files", "limit"], rows)
     _print_workflow_sizes(disk["workflows"])
-    if single := disk.get("single_copies"):
+    if single := disk["single_copies"]:
         print_text(
             f"files of runs with only one copy, on this machine: {format_files(single) if single['files'] else 'none'}"
         )

@@ -111,7 +111,7 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
         _print_records(["started", "submitter", "repository", "job", "run", "secrets"], rows)
     else:
         print_message("no jobs have run on this machine")
-    if shells := audit_log.get("shells"):
+    if shells := audit_log["shells"]:
         rows = [
             [
                 _format_local_time(shell["at"]),

@@ -83,8 +83,8 @@ def _print_log(client: Client, limit: int, as_json: bool) -> None:
 
 def format_history(clock: ClockDocument) -> str:
     """Describe how far back the run history goes, and what blocks further pruning."""
-    until, blocker = clock.get("forgotten_until"), clock.get("held_up_by")
-    if clock.get("is_excerpt"):
+    until, blocker = clock["forgotten_until"], clock["held_up_by"]
+    if clock["is_excerpt"]:
         return PARTIAL_HISTORY
     extent = f"runs since {until[:10]}" if until else "all runs"
     return f"{extent}; pruning is blocked: {flatten_line(blocker)}" if blocker else extent
@@ -110,16 +110,16 @@ def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
     elif not problems:
         events = format_count(document["events"], "event")
         print_text(f"{colorize('✓', 'green')} {events}, all valid; digest {shorten_digest(document['rebuilt_digest'])}")
-        if blobs := document.get("blobs"):  # older daemons do not verify blobs
+        if blobs := document["blobs"]:
             print_text(f"{colorize('✓', 'green')} {format_count(blobs, 'blob')}, all intact")
-        if states := document.get("states"):
+        if states := document["states"]:
             print_text(f"{colorize('✓', 'green')} {format_count(states, 'state')}, all intact")
     else:
         for problem in problems:
             print_text(f"{colorize('✗', 'red')} {problem}")
-        damaged_blobs = document.get("damaged_blobs", 0)
+        damaged_blobs = document["damaged_blobs"]
         hint = "check the disk with `dmesg`"
-        if len(problems) > damaged_blobs + document.get("damaged_states", 0):
+        if len(problems) > damaged_blobs + document["damaged_states"]:
             hint = "stop the daemon and restore coterie.db, or rejoin and sync from other machines"
         elif damaged_blobs:
             hint += "; to recreate a deleted blob, submit or rerun its workflow"

@@ -116,8 +116,8 @@ def set_(
         "branches": branches,
         "tags": tags,
         "approvers": approvers,
-        **({} if protected is None else {"protected": protected}),  # older daemons reject these keys
-        **({"prevent_self_review": True} if prevent_self_review else {}),
+        "protected": protected,
+        "prevent_self_review": prevent_self_review,
     }
     body = rules if shared is None else {**rules, "shared": shared}
     path = f"/v1/environments/{quote_segment(name)}"
@@ -144,9 +144,9 @@ def _find_origin_to_protect(client: Client, name: str, directory: str, rules: Ma
     if not origin:
         return ""
     current = {
-        (entry["repository"], bool(entry.get("is_shared"))): entry
+        (entry["repository"], entry["is_shared"]): entry
         for entry in list_environment_rules(client)
-        if entry["name"] == validate_environment(name) and not entry.get("is_orphaned")
+        if entry["name"] == validate_environment(name) and not entry["is_orphaned"]
     }
     shared = current.get((origin, True)) or current.get(("", True))
     own = current.get((resolve_repository_name(client, directory), False))
@@ -192,19 +192,17 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
     report_matches(client, document)
     if approver_names:
         print_message(f"  its jobs require approval from {approver_names}")
-    if document.get("protected"):
+    if document["protected"]:
         print_message("  protected: its jobs start at most once, and one at a time in their concurrency group")
-    elif document.get("protected") is None and not (
-        document.get("matches") or is_added(client, document["repository"])
-    ):
+    elif document["protected"] is None and not (document["matches"] or is_added(client, document["repository"])):
         print_message("  except in added repositories, a job can run twice after a machine failure")
         print_message("  to prevent that, repeat this command with --protected")
-    for warning in document.get("warnings", ()):
+    for warning in document["warnings"]:
         print_message(f"  warning: {flatten_line(warning)}")
     warn_about_overriding_rules(client, document)
     warn_about_unprotected_secrets(client, document)
     warn_about_closed_environments(list_environment_rules(client), document["name"])
-    if document.get("is_shared"):
+    if document["is_shared"]:
         print_message("  shared: the rules apply to all runs, on any machine")
         return
     command = (
@@ -228,7 +226,7 @@ def _format_refs(environment: EnvironmentDocument) -> str:
 
 def _format_approvers(environment: EnvironmentDocument, names: dict[str, str]) -> str:
     listed = (name_forge_approver(item) or names.get(item, shorten_peer_id(item)) for item in environment["approvers"])
-    return " or ".join(listed) + (" (no self-review)" if environment.get("prevent_self_review") else "")
+    return " or ".join(listed) + (" (no self-review)" if environment["prevent_self_review"] else "")
 
 
 @environment.command("list", epilog="Example:  coterie environment list")
@@ -245,7 +243,7 @@ def list_(socket: Path | None, as_json: bool) -> None:
         return
     members = client.members()
     names = map_peer_names(members)
-    names |= {former["peer"]: f"{names[former['peer']]} (removed)" for former in members.get("former", ())}
+    names |= {former["peer"]: f"{names[former['peer']]} (removed)" for former in members["former"]}
     rows = [
         [
             rules["name"],
@@ -254,7 +252,7 @@ def list_(socket: Path | None, as_json: bool) -> None:
             _format_approvers(rules, names) or "(none)",
             format_repository(rules),
             format_sharing(rules),
-            {True: "yes", False: "no", None: "(default)"}[rules.get("protected")],
+            {True: "yes", False: "no", None: "(default)"}[rules["protected"]],
         ]
         for rules in document["environments"]
     ]

@@ -34,7 +34,7 @@ def hand_over(client: "Client", name: str = "") -> str:
         return ""
     if not progress["is_finished"]:
         return f"the time ran out before {format_files(remaining)} of {machine} were copied"
-    cause = "each is offline, unfit or older, or its `keep` or `policy.limits.disk` does not allow them"
+    cause = "each is offline or unfit, or its `keep` or `policy.limits.disk` does not allow them"
     return f"no other machine took {format_files(remaining)} of {machine}: {cause}"
 
 

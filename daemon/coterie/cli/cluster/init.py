@@ -222,13 +222,17 @@ def join(
 
 def _advise_new_member(joined: "MembershipRecord", settings: "Settings", *, is_running: bool) -> None:
     from coterie.cli.cluster.servers import warn_about_voters
-    from coterie.client.calls.client import Client
+    from coterie.client.calls.client import find_client
 
     if joined.is_invited_server:
         print_message("this machine becomes a server when an admin's machine is next online; see: coterie peer list")
     elif joined.is_temporary:
         print_message("this machine is temporary: it is removed once it has been offline for 15 minutes")
-    elif not (is_running and warn_about_voters(Client(settings.socket))) and "work" in joined.roles and is_portable():
+    elif (
+        not (is_running and warn_about_voters(find_client(settings.socket)))
+        and "work" in joined.roles
+        and is_portable()
+    ):
         print_message(
             "warning: this machine has a battery and may become a voter, so deployments could wait while it sleeps\n"
             "hint: run `coterie doctor`, or name the machines that stay on, as an admin: coterie voters set NAME..."

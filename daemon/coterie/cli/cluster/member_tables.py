@@ -56,9 +56,9 @@ def describe_absence(member: "MemberDocument") -> str:
 def _describe_activity(member: "MemberDocument") -> str:
     if absence := describe_absence(member):
         return absence
-    if member.get("draining"):
+    if member["draining"]:
         return "draining"
-    if member.get("paused"):
+    if member["paused"]:
         return "paused"
     if not member["slots"]:
         return "runs no jobs"
@@ -68,9 +68,9 @@ def _describe_activity(member: "MemberDocument") -> str:
 
 def _list_duties(member: "MemberDocument") -> Iterator[str]:
     yield from (role for role in ("admin", "server") if role in member["roles"])
-    if member.get("is_voter"):
+    if member["is_voter"]:
         yield "voter"
-    if member.get("is_temporary"):
+    if member["is_temporary"]:
         yield "temporary"
 
 
@@ -84,13 +84,13 @@ def _list_notes(member: "MemberDocument", own: "MemberDocument") -> Iterator[str
     if member is own:
         yield "this machine"
     if member["state"] not in _ABSENCES:
-        if reason := member.get("paused"):
+        if reason := member["paused"]:
             yield reason
         if not member["connected"]:
             yield "not connected to this one"
     elif member["seen_s"] is not None:
         yield f"last seen {format_ago(member['seen_s'])}"
-    if member.get("version", "") not in ("", own.get("version")):
+    if member["version"] not in ("", own["version"]):
         yield f"release {member['version']}"
 
 
@@ -100,9 +100,9 @@ def print_details(document: "MembersDocument", with_former: bool) -> None:
     header = ["name", "peer ID", "state", "seen", "slots", "version", "roles", "labels"]
     rows = [
         *(_format_row(member) for member in members),
-        *(_format_former_row(former, document) for former in document.get("former", ()) if with_former),
+        *(_format_former_row(former, document) for former in document["former"] if with_former),
     ]
-    resources = [format_capacity(capacity) if (capacity := member.get("capacity")) else "" for member in members]
+    resources = [format_capacity(capacity) if (capacity := member["capacity"]) else "" for member in members]
     if not sys.stdout.isatty():
         rows = [[*row, resources[index] if index < len(members) else ""] for index, row in enumerate(rows)]
         print_table([*header, RESOURCES_HEADING], rows, spare=["roles"])
@@ -116,9 +116,9 @@ def print_details(document: "MembersDocument", with_former: bool) -> None:
 
 def format_member_state(member: "MemberDocument | TopMachineDocument") -> str:
     """Return a member's state for display."""
-    is_draining = member.get("draining", False) and member["state"] in ("self", "alive")
+    is_draining = member["draining"] and member["state"] in ("self", "alive")
     label = MEMBER_STATE_LABELS.get(member["state"], member["state"])
-    if not is_draining and member["state"] in ("self", "alive") and (pause_reason := member.get("paused")):
+    if not is_draining and member["state"] in ("self", "alive") and (pause_reason := member["paused"]):
         return f"{label}, paused ({pause_reason})"
     return f"{label}, draining" if is_draining else label
 
@@ -136,7 +136,7 @@ def _format_row(member: "MemberDocument") -> list[str]:
         ),
         "" if member["seen_s"] is None else format_ago(member["seen_s"]),
         "" if member["state"] == "unknown" else f"{member['free']}/{member['slots']}",
-        member.get("version", ""),
+        member["version"],
         ",".join(member["roles"]),
         ", ".join(member["labels"]),
     ]

@@ -85,8 +85,7 @@ def _print_removal(document: "RemovalDocument", as_json: bool) -> None:
         print_json(document)
         return
     print_message(f"removed {document['name']}")
-    print_lost_files(document.get("lost_files"))
-    _warn_outdated_members(document)
+    print_lost_files(document["lost_files"])
     _print_exposed_secrets(document)
 
 
@@ -113,12 +112,11 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     print(document["token"])
     removal = document["removal"]
     print_message(f"removed {removal['name']}")
-    print_lost_files(removal.get("lost_files"))
+    print_lost_files(removal["lost_files"])
     print_message(f"on the new machine, before {document['expires_at']}: coterie join -d TOKEN")
-    if roles := document.get("roles_to_set"):
+    if roles := document["roles_to_set"]:
         command = shlex.join(("coterie", "peer", "role", removal["name"], *roles))
         print_message(f"an invitation cannot grant all its roles; once the machine has joined, run here: {command}")
-    _warn_outdated_members(removal)
     _print_exposed_secrets(removal, print_message)
 
 
@@ -133,31 +131,31 @@ def _print_exposed_secrets(
     document: "RemovalDocument | LeavingDocument", show: Callable[[str], None] = print_text
 ) -> None:
     """Print the secrets that the removed member had access to and that must be rotated."""
-    secrets = document.get("secrets", ())
-    unnamed = document.get("unnamed", 0)
+    secrets = document["secrets"]
+    unnamed = document["unnamed"]
     if secrets:
         print_message("it had access to these secrets; rotate them:")
     for secret in secrets:
         scope = f" (environment {secret['environment']})" if secret["environment"] else ""
-        origin = ", ".join(secret["of"]) + (" until it was removed" if secret.get("is_removed") else "")
-        show(f"{secret['name']}{scope}, {origin if secret.get('is_shared') else f'set on {origin}'}")
+        origin = ", ".join(secret["of"]) + (" until it was removed" if secret["is_removed"] else "")
+        show(f"{secret['name']}{scope}, {origin if secret['is_shared'] else f'set on {origin}'}")
     if unnamed:
         runs = format_count(unnamed, "run")
         print_message(
             f"also rotate the secrets of {runs} that this machine cannot decrypt; check on the submitting machines"
         )
     _print_credentials(document, show)
-    if not secrets and not unnamed and not document.get("credentials"):
+    if not secrets and not unnamed and not document["credentials"]:
         print_message("no known secrets were encrypted for it")
     print_message("older runs may have given it other local secrets; see `coterie secret list` on each machine")
     print_message("if it submitted or debugged runs, it could also read the shared secrets that those runs received")
-    _warn_former_signer(document.get("was_signer", False))
+    _warn_former_signer(document["was_signer"])
 
 
 def _print_credentials(
     document: "RemovalDocument | RolesDocument | LeavingDocument", show: Callable[[str], None] = print_text
 ) -> None:
-    if credentials := document.get("credentials"):
+    if credentials := document["credentials"]:
         print_message("it knows these shared credentials; replace each on an admin's machine, and revoke the old one:")
         for credential in credentials:
             show(f"{credential['name']}: {credential['fix']}")
@@ -167,13 +165,6 @@ def _warn_former_signer(was_signer: bool) -> None:
     if was_signer:
         print_message("it signed OpenID Connect tokens, and verifiers accept its keys until you update them")
         print_message("on an admin's machine, run `coterie oidc --enable --export DIR`, and update every verifier")
-
-
-def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:
-    if document["unaware"]:
-        print_message(
-            f"{', '.join(document['unaware'])}: running an older release, which ignores this change until upgraded"
-        )
 
 
 @click.command("role", epilog="Example:  coterie peer role desk --add admin")
@@ -194,22 +185,21 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...], 
         raise click.UsageError("pass only one of --add and --remove")
     client = get_client(socket)
     request: dict[str, object] = {"member": name, "roles": roles}
-    if adds or removes:  # an older daemon rejects the key
+    if adds or removes:
         request["change"] = "add" if adds else "remove"
     document: RolesDocument = client.post("/v1/members/roles", request)
     if as_json:
         print_json(document)
         return
     print_message(f"{document['name']} now has the roles {', '.join(document['roles'])}")
-    if lost_roles := document.get("lost_roles"):
+    if lost_roles := document["lost_roles"]:
         command = shlex.join(("coterie", "peer", "role", name, "--add", *lost_roles))
         print_message(f"it has lost {', '.join(lost_roles)}; to undo that: {command}")
-    _warn_former_signer(document.get("was_signer", False))
+    _warn_former_signer(document["was_signer"])
     _print_credentials(document)
     if "admin" in document["roles"] and not document["invites"]:
         print_message("this machine cannot grant the right to invite; an admin that has it must assign the role again")
-    _warn_outdated_members(document)
-    if warning := document.get("warning"):
+    if warning := document["warning"]:
         print_message(f"warning: {warning}; upgrade it")
     elif "server" in roles and not removes:
         offer_servers_as_voters(client)

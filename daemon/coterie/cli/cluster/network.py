@@ -66,7 +66,7 @@ def status(socket: Path | None, as_json: bool) -> None:
     if as_json:
         print_json(document)
     else:
-        _print_network(document, {} if document.get("is_joining") else map_peer_names(client.members()))
+        _print_network(document, {} if document["is_joining"] else map_peer_names(client.members()))
 
 
 def _print_network(document: NetworkDocument, names: Mapping[str, str]) -> None:
@@ -76,7 +76,7 @@ def _print_network(document: NetworkDocument, names: Mapping[str, str]) -> None:
     lines = [
         *_format_addresses(report["addresses"], names),
         *_format_router(report["mapping"], report["nat"], report["public_ip"]),
-        *_format_members(report, document["others"], names, is_joining=document.get("is_joining", False)),
+        *_format_members(report, document["others"], names, is_joining=document["is_joining"]),
         *_format_discovery(report["bootstrap"], report["dht"]),
     ]
     width = max(len(heading) for heading, _ in lines)
@@ -133,10 +133,8 @@ def _format_members(
     connections = report["connections"]
     summary = f"{len(connections['members'])} of {others} connected" if others else "no other machines yet"
     yield "machines", f"{summary}; this machine is waiting to join" if is_joining else summary
-    relayed = report["relay"]["peers"] if report["relay"] else ()
-    paths = {peer: "relayed" if peer in relayed else "direct" for peer in connections["members"]}  # an older daemon
-    paths |= {path["peer"]: _format_path(path, names) for path in connections.get("paths", ())}
-    paths |= {entry["peer"]: "no path" for entry in connections.get("unreached", ())}
+    paths = {path["peer"]: _format_path(path, names) for path in connections["paths"]}
+    paths |= {entry["peer"]: "no path" for entry in connections["unreached"]}
     rows = [(names.get(peer) or shorten_peer_id(peer), text) for peer, text in paths.items()][:MEMBERS_SHOWN_MAX]
     width = max((len(name) for name, _ in rows), default=0)
     yield from (("", f"{name.ljust(width)}  {text}") for name, text in sorted(rows))

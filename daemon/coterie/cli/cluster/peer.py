@@ -38,7 +38,7 @@ def list_(socket: Path | None, as_json: bool, with_former: bool) -> None:
     else:
         print_details(document, with_former)
     names = map_peer_names(document)
-    for shared in document.get("shared_invitations", ()):
+    for shared in document["shared_invitations"]:
         print_text(_format_overused_invitation(shared["uses"], [names[peer] for peer in shared["members"]]))
 
 
@@ -86,7 +86,7 @@ class Duration(click.ParamType[float, str]):
 @click.option(
     "--valid", default="1d", show_default=True, type=Duration(), help="How long the token is valid, such as 30m or 7d."
 )
-@click.option("--long", is_flag=True, help="Print the long token format that the first release needs.")
+@click.option("--long", is_flag=True, expose_value=False, help="Has no effect.")
 def invite(
     socket: Path | None,
     as_json: bool,
@@ -96,7 +96,6 @@ def invite(
     labels: tuple[str, ...],
     uses: int,
     valid: float,
-    long: bool,
 ) -> None:
     """Print a token that lets another machine join.
 
@@ -111,7 +110,7 @@ def invite(
     machines, allowed = format_count(document["uses"], "machine"), ", ".join(document["roles"])
     admitted = "1 server" if server else f"{machines} with the roles {allowed}"
     print_success(f"the token admits {admitted}, and expires at {format_local_time(document['expires_at'])}")
-    print((long and document.get("long_token")) or document["token"], flush=True)  # older daemons have no short one
+    print(document["token"], flush=True)
     print_message("on the new machine: coterie join -d TOKEN")
     if server:
         advise_on_invited_server(client)

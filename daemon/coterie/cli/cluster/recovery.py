@@ -60,7 +60,7 @@ def status(socket: Path | None, as_json: bool) -> None:
     """
     client = get_client(socket)
     status = client.status()
-    members = [member for member in client.members()["members"] if not member.get("is_temporary")]
+    members = [member for member in client.members()["members"] if not member["is_temporary"]]
     voters = client.list_voters()["voters"]
     lacks_voter = not all(voter["reachable"] for voter in voters)
     procedures = list(plan_recovery(status, members, lacks_voter=lacks_voter))
@@ -69,7 +69,7 @@ def status(socket: Path | None, as_json: bool) -> None:
         documents = [{"title": title, "commands": list(commands)} for title, commands in procedures]
         print_json({"schema": "coterie.recovery-status/1", "offline": offline, "procedures": documents})
         return
-    if removal := status.get("unverified_removal"):
+    if removal := status["unverified_removal"]:
         print_text(flatten_line(removal))
         print_text(
             "This machine cannot verify that, so it still runs jobs. Ask the other machine's owner to confirm it."
@@ -80,7 +80,7 @@ def status(socket: Path | None, as_json: bool) -> None:
     print_text(flatten_line(f"admins: {format_names(admins)}"))
     if offline:
         print_text(flatten_line(f"offline: {format_names(offline)}"))
-    if status.get("lacks_history"):
+    if status["lacks_history"]:
         print_text("this machine has lost its history; other machines resend it when they connect")
         print_text("If none does, set the shared secrets, environment rules and repositories again after the recovery.")
     elif not offline and not lacks_voter:
@@ -90,7 +90,7 @@ def status(socket: Path | None, as_json: bool) -> None:
                 flatten_line(f"If results stay provisional, run on {voters[0]['name']}: coterie recovery status")
             )
         return
-    if offline or status.get("lacks_history"):
+    if offline or status["lacks_history"]:
         print_text("Start the other machines if you can. If none will return, choose one of these procedures.")
     else:
         print_text("All machines are online. A voter that was removed is normally replaced automatically, in seconds.")
@@ -113,7 +113,7 @@ def plan_recovery(
 
     `lacks_voter` is whether any voter is unreachable, even if the others seem to form a quorum.
     """
-    if status.get("unverified_removal"):  # every other procedure would split the coterie
+    if status["unverified_removal"]:  # every other procedure would split the coterie
         yield Procedure("To rejoin with a new invitation TOKEN", ["coterie down", "coterie join --replace -d TOKEN"])
         return
     online = [member for member in members if _is_online(member)]
@@ -122,12 +122,12 @@ def plan_recovery(
     lost_admins = [member for member in offline if "admin" in member["roles"]]
     voters = " ".join([member["peer"] for member in online if "work" in member["roles"]][:VOTERS_MAX])
     force = [f"coterie voters set {voters} --force"]
-    if admins and voters and status.get("missing_voters"):
+    if admins and voters and status["missing_voters"]:
         yield Procedure(f"To regain a quorum, on {admins[0]}", force)
     if admins and offline:
         yield Procedure(f"To remove the machines that are lost, on {admins[0]}", _list_removals(offline))
     # A member learns that another voter was restored only by asking for its vote.
-    if admins and voters and lacks_voter and not status.get("missing_voters"):
+    if admins and voters and lacks_voter and not status["missing_voters"]:
         yield Procedure(f"Only if results stay provisional because a voter was restored, on {admins[0]}", force)
     if not lost_admins:
         return

@@ -8,8 +8,7 @@ from pathlib import Path
 from coterie.cli.options import parse_repository_option
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute
-from coterie.formats.documents import EnvironmentDocument, ProtectionDocument, RepositoryDocument, ValueDocument
+from coterie.formats.documents import EnvironmentDocument, ProtectionDocument, ValueDocument
 from coterie.formats.humanize import format_names
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repository_patterns import matches_pattern
@@ -21,29 +20,19 @@ REGISTRATIONS_SHOWN_MAX = 5
 
 def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
     """Return the environments that have local or shared rules."""
-    with OptionalRoute():
-        return client.environments()["environments"]
-    return []
+    return client.environments()["environments"]
 
 
 def fetch_protection(client: Client, environment: str, repository: str) -> ProtectionDocument:
-    """Ask the daemon which rules protect the secrets of a scope. An older daemon reports none."""
-    with OptionalRoute():
-        document: ProtectionDocument = client.get("/v1/protection", environment=environment, repository=repository)
-        return document
-    return {"secrets": [], "overriding_shared": [], "overriding_local": [], "schema": "coterie.protection/1"}
-
-
-def _list_repositories(client: Client) -> list[RepositoryDocument]:
-    with OptionalRoute():
-        return client.repositories()["repositories"]
-    return []
+    """Ask the daemon which rules protect the secrets of a scope."""
+    document: ProtectionDocument = client.get("/v1/protection", environment=environment, repository=repository)
+    return document
 
 
 def find_added_name(client: Client, names: Sequence[str]) -> str:
     """Return the first of `names` whose values and rules the polled runs of an added repository use, or ""."""
-    added = [entry for entry in _list_repositories(client) if entry.get("mode") == "added"]
-    return next((name for name in names if any(name in entry.get("bound_names", ()) for entry in added)), "")
+    added = [entry for entry in client.repositories()["repositories"] if entry["mode"] == "added"]
+    return next((name for name in names if any(name in entry["bound_names"] for entry in added)), "")
 
 
 def is_added(client: Client, repository: str) -> bool:
@@ -66,7 +55,7 @@ def parse_scope(client: Client, option: str | None) -> str:
     owner = scope.rpartition("/")[0].lower()
     if not is_pattern_scope(scope) or owner == "localhost" or not set(owner).isdisjoint("/.:"):
         return scope
-    names = (entry["repository"] for entry in _list_repositories(client))
+    names = (entry["repository"] for entry in client.repositories()["repositories"])
     hosts = sorted({name.rsplit("/", 2)[0] for name in names if name.split("/")[1:][-2:-1] == [owner]})
     if len(hosts) != 1:
         problem = f"{owner} has repositories on several hosts" if hosts else f"no repository of {owner} has been added"
@@ -76,14 +65,14 @@ def parse_scope(client: Client, option: str | None) -> str:
 
 def report_matches(client: Client, entry: ValueDocument | EnvironmentDocument) -> None:
     """Name the repositories that a pattern selects or skips, and warn if a scope selects none."""
-    scope, matches = entry.get("repository", ""), entry.get("matches", ())
-    if not scope or os.path.isdir(scope) or (entry.get("is_shared") and not entry.get("is_pattern")):
+    scope, matches = entry["repository"], entry["matches"]
+    if not scope or os.path.isdir(scope) or (entry["is_shared"] and not entry["is_pattern"]):
         return
-    recorded = {name for item in _list_repositories(client) for name in item.get("bound_names", ())}
+    recorded = {name for item in client.repositories()["repositories"] for name in item["bound_names"]}
     selected = sorted(name for name in recorded if contains_scope(scope, name))
     if matches:
         print_message(f"  it applies to {format_names(matches)}, and to matching repositories that are added later")
-    if entry.get("is_pattern") and (skipped := [name for name in selected if name not in matches]):
+    if entry["is_pattern"] and (skipped := [name for name in selected if name not in matches]):
         print_message(f"  it skips {format_names(skipped)}; for repositories that are not private, add --public")
     if not selected:
         print_message(f"  warning: {scope} matches no repository in `coterie repository list`")
@@ -94,13 +83,13 @@ def report_matches(client: Client, entry: ValueDocument | EnvironmentDocument) -
 def warn_about_overriding_values(values: Sequence[ValueDocument], value: ValueDocument) -> None:
     """Name the repositories in a pattern that have a value of their own, such as one that a migration imported."""
     others = (item for item in values if (item["name"], item["environment"]) == (value["name"], value["environment"]))
-    if names := sorted({item.get("repository", "") for item in others}.intersection(value.get("matches", ()))):
+    if names := sorted({item["repository"] for item in others}.intersection(value["matches"])):
         print_message(f"  these repositories keep their own value: {format_names(names)}")
 
 
 def warn_about_shared_value(values: Sequence[ValueDocument], local: ValueDocument) -> None:
     """Warn if a local value has not replaced the shared one with the same scope."""
-    shared = (item for item in values if item.get("is_shared") and item["name"] == local["name"])
+    shared = (item for item in values if item["is_shared"] and item["name"] == local["name"])
     if format_scope(local) in map(format_scope, shared):
         print_message("  warning: the shared value stays, and takes precedence; to replace it, use --shared")
 
@@ -116,12 +105,12 @@ def resolve_repository_name(client: Client, repository: str) -> str:
         return normalize_repository_name(repository)
     except BadValue:
         matches = [
-            entry for entry in _list_repositories(client) if repository in (entry["repository"], entry.get("id"))
+            entry for entry in client.repositories()["repositories"] if repository in (entry["repository"], entry["id"])
         ]
         if not matches:
             raise
-        entry = min(matches, key=lambda entry: entry.get("mode") != "added")
-        return next(iter(entry.get("bound_names", ())), repository)
+        entry = min(matches, key=lambda entry: entry["mode"] != "added")
+        return next(iter(entry["bound_names"]), repository)
 
 
 def warn_about_clone(client: Client, repository: str) -> None:
@@ -135,9 +124,9 @@ def warn_about_other_pollers(client: Client, repository: str) -> None:
     """Name the repositories whose pushes can escape the local rules for `repository`."""
     names = [
         entry["repository"]
-        for entry in _list_repositories(client)
-        if len(entry.get("pollers", ())) > 1
-        and (repository in ("", *entry.get("bound_names", ())) or matches_pattern(repository, entry["repository"]))
+        for entry in client.repositories()["repositories"]
+        if len(entry["pollers"]) > 1
+        and (repository in ("", *entry["bound_names"]) or matches_pattern(repository, entry["repository"]))
     ]
     if names:
         print_message(
@@ -147,7 +136,7 @@ def warn_about_other_pollers(client: Client, repository: str) -> None:
 
 def format_scope(value: ValueDocument) -> str:
     environment = f" for environment {value['environment']}" if value["environment"] else ""
-    return environment + (f" of {value['repository']}" if value.get("repository") else "")
+    return environment + (f" of {value['repository']}" if value["repository"] else "")
 
 
 def format_scope_options(environment: str, repository: str) -> str:
@@ -157,21 +146,21 @@ def format_scope_options(environment: str, repository: str) -> str:
 
 
 def format_sharing(entry: ValueDocument | EnvironmentDocument) -> str:
-    return "shared" if entry.get("is_shared") else "local"
+    return "shared" if entry["is_shared"] else "local"
 
 
 def format_repository(entry: ValueDocument | EnvironmentDocument) -> str:
     """Return the cell for an entry's repository in a table."""
-    scope = entry.get("repository") or "(all)"
-    is_inactive = "*" in scope and not entry.get("is_pattern")
-    notes = {"removed": entry.get("is_orphaned"), "inactive": is_inactive, "public too": entry.get("includes_public")}
+    scope = entry["repository"] or "(all)"
+    is_inactive = "*" in scope and not entry["is_pattern"]
+    notes = {"removed": entry["is_orphaned"], "inactive": is_inactive, "public too": entry.get("includes_public")}
     return scope + "".join(f" ({note})" for note, applies in notes.items() if applies)
 
 
 def warn_about_closed_environments(environments: Sequence[EnvironmentDocument], name: str | None = None) -> None:
     """Name the repositories that cannot use the environment `name`, or any environment."""
     for rules in environments:
-        for repository in rules.get("closes", ()) if name in (None, rules["name"]) else ():
+        for repository in rules["closes"] if name in (None, rules["name"]) else ():
             print_message(
                 f"  warning: {rules['name']} is closed in {repository}, because its rules were set under another "
                 "repository ID or name; to open it, see: coterie doctor"
@@ -181,15 +170,13 @@ def warn_about_closed_environments(environments: Sequence[EnvironmentDocument], 
 def warn_about_registrations(client: Client, repository: str) -> None:
     """Name the workflows that this machine registered and that may hold its local values and rules for `repository`."""
     local_peer = client.members()["members"][0]["peer"]
-    names: list[str] = []
-    with OptionalRoute():
-        registrations = client.registrations()["registrations"]
-        names = [item["name"] for item in registrations if item["registered_by"] == local_peer]
+    registrations = client.registrations()["registrations"]
+    names = [item["name"] for item in registrations if item["registered_by"] == local_peer]
     if names and repository:
         unaffected = tuple(
             f"{entry['repository']}:"
-            for entry in _list_repositories(client)
-            if repository not in (entry.get("bound_names") or (repository,))
+            for entry in client.repositories()["repositories"]
+            if repository not in (entry["bound_names"] or (repository,))
             and not matches_pattern(repository, entry["repository"])
         )
         names = [name for name in names if not name.startswith(unaffected)]
@@ -207,7 +194,7 @@ def warn_repository_access(client: Client, secret: ValueDocument) -> None:
         if secret in _list_open_secrets(client, secret["environment"]):
             _warn_branch_access(secret)
         warn_about_closed_environments(list_environment_rules(client), secret["environment"])
-    if not secret.get("repository"):
+    if not secret["repository"]:
         print_message("  runs of any repository can read it; use --repository REPO to restrict it")
         return
     scopes = (DEPENDABOT_SCOPE,) if secret["environment"] == DEPENDABOT_SCOPE else ("", secret["environment"])
@@ -226,15 +213,15 @@ def _list_open_secrets(client: Client, environment: str) -> list[ValueDocument]:
 
 def _warn_branch_access(secret: ValueDocument) -> None:
     command = f"coterie environment set {shlex.quote(secret['environment'])} --branch main"
-    command += format_scope_options("", secret.get("repository", ""))
-    command += " --shared" if secret.get("is_shared") else ""
+    command += format_scope_options("", secret["repository"])
+    command += " --shared" if secret["is_shared"] else ""
     print_message(f"  jobs of any branch can read it; to restrict it: {command}")
 
 
 def warn_about_overriding_rules(client: Client, rules: EnvironmentDocument) -> None:
     """Name the repositories to which the rules for a pattern, or for all repositories, do not apply."""
     protection = fetch_protection(client, rules["name"], rules["repository"])
-    repositories = protection["overriding_shared"] if rules.get("is_shared") else protection["overriding_local"]
+    repositories = protection["overriding_shared"] if rules["is_shared"] else protection["overriding_local"]
     if repositories:
         print_message(f"  these repositories keep their own rules for {rules['name']}: {', '.join(repositories)}")
         print_message("  to change those, repeat this command with --repository REPO")
@@ -243,7 +230,7 @@ def warn_about_overriding_rules(client: Client, rules: EnvironmentDocument) -> N
 def warn_about_unprotected_secrets(client: Client, rules: EnvironmentDocument) -> None:
     """Name the environment's secrets that no rules cover, since the user may have meant their repository."""
     for secret in _list_open_secrets(client, rules["name"]):
-        if repository := secret.get("repository"):
+        if repository := secret["repository"]:
             print_message(
                 f"  warning: no branch or approval rules apply to the secret {secret['name']} of {repository}"
             )
@@ -260,11 +247,11 @@ def warn_about_remaining_secrets(client: Client, removed: EnvironmentDocument) -
             print_message("    no run gets it, unless its repository comes back under the same ID")
         elif item["access"] == "closed":
             print_message(f"    the environment is closed in {repository}; see: coterie doctor")
-        elif rules := item.get("rules"):
+        elif rules := item["rules"]:
             scope = rules["repository"] or "all repositories"
             print_message(f"    the {format_sharing(rules)} rules for {scope} apply; see: coterie environment list")
         else:
             scope = f"in {repository}" if repository else "in a repository without its own rules"
             print_message(f"    {scope}, trusted jobs of any branch can read it without approval")
-        options = format_scope_options(entry["environment"], entry.get("repository", ""))
+        options = format_scope_options(entry["environment"], entry["repository"])
         print_message(f"    to remove it: coterie secret remove {entry['name']}{options} --{format_sharing(entry)}")

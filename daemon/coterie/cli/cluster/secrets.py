@@ -13,7 +13,6 @@ from coterie.cli.cluster.secret_scopes import (
     format_scope,
     format_scope_options,
     format_sharing,
-    list_environment_rules,
     parse_scope,
     report_matches,
     resolve_repository_name,
@@ -176,20 +175,20 @@ def _report_value(client: Client, kind: ValueKind, document: ValueDocument, as_j
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} {kind} {document['name']}{format_scope(document)} is set")
     report_matches(client, document)
-    if document.get("matches"):
+    if document["matches"]:
         warn_about_overriding_values(client.list_values(kind)["values"], document)
     if document["environment"] == DEPENDABOT_SCOPE:
         print_message("  shared: Dependabot's runs use it, so the dependencies that they update can read it")
-    elif document.get("is_shared"):
+    elif document["is_shared"]:
         print_message("  shared: every run that starts from now on uses it, on any machine")
     else:
-        options = format_scope_options(document["environment"], document.get("repository", ""))
+        options = format_scope_options(document["environment"], document["repository"])
         print_message(
             "  local: only runs that this machine starts use it; to share it: "
             f"coterie {kind} share {document['name']}{options}"
         )
-        warn_about_registrations(client, document.get("repository", ""))
-        warn_about_clone(client, document.get("repository", ""))
+        warn_about_registrations(client, document["repository"])
+        warn_about_clone(client, document["repository"])
         warn_about_shared_value(client.list_values(kind)["values"], document)
     if kind == "secret":
         warn_repository_access(client, document)
@@ -239,10 +238,10 @@ def _remove_value(
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} removed {kind} {validate_name(name)}")
     removed = [entry for entry in previous if entry not in document["values"]]
-    if any(entry.get("is_shared") for entry in removed):
+    if any(entry["is_shared"] for entry in removed):
         print_message("  it was shared, so it is removed on all machines")
     else:
-        warn_about_registrations(client, removed[0].get("repository", "") if removed else "")
+        warn_about_registrations(client, removed[0]["repository"] if removed else "")
 
 
 @secret.command("share", epilog="Example:  coterie secret share DEPLOY_KEY --repository github.com/acme/app")
@@ -330,12 +329,10 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
     client = get_client(socket)
     document = client.list_values(kind)
     if repository is not None:
-        repositories = {entry.get("repository") for entry in document["values"]} - {""}
+        repositories = {entry["repository"] for entry in document["values"]} - {""}
         is_listed = repository in repositories
         name = repository if is_listed else resolve_repository_name(client, parse_scope(client, repository))
-        document["values"] = [
-            entry for entry in document["values"] if name in (entry.get("repository"), *entry.get("matches", ()))
-        ]
+        document["values"] = [entry for entry in document["values"] if name in (entry["repository"], *entry["matches"])]
     if as_json:
         print_json(document)
         return
@@ -383,8 +380,7 @@ def load_workflow_variables(
 
     secrets = client.list_values("secret")["values"]
     variables = client.list_values("variable")["values"]
-    is_bound = any(entry.get("repository") for entry in (*secrets, *variables, *list_environment_rules(client)))
-    names = find_repository_names(directory) if is_bound else ()  # 0.1.0 daemons reject the names
+    names = find_repository_names(directory)
     available = (*supplied.secrets, *(entry["name"] for entry in filter_by_repository(secrets, names)))
     referenced = find_secret_usage([workflow]).secrets
     host_type = find_host_type(client, directory) if referenced & FORGE_TOKEN_NAMES else ""  # saves a request
@@ -402,10 +398,8 @@ def find_host_type(client: Client, directory: Path) -> str:
     from coterie.source.git.repository_names import find_repository_names
 
     names, recorded = set(find_repository_names(directory)), client.repositories()["repositories"]
-    hosted = (entry for entry in recorded if entry.get("host_type") != "directory")
-    return next(
-        (entry.get("host_type", "") for entry in hosted if names.intersection(entry.get("bound_names", ()))), ""
-    )
+    hosted = (entry for entry in recorded if entry["host_type"] != "directory")
+    return next((entry["host_type"] for entry in hosted if names.intersection(entry["bound_names"])), "")
 
 
 def _build_secret_hints(workflow: str) -> Mapping[str, str]:
@@ -425,9 +419,9 @@ def filter_by_repository(values: Sequence[Scoped], names: Sequence[str]) -> list
 
     Entries for all repositories come first, so that a later, more specific entry can override them.
     """
-    current: list[Scoped] = [entry for entry in values if not entry.get("is_orphaned")]
-    patterns: list[Scoped] = [entry for entry in current if not set(names).isdisjoint(entry.get("matches", ()))]
-    patterns.sort(key=lambda entry: (bool(entry.get("is_shared")), rank_scope(entry.get("repository", ""))))
-    own: list[Scoped] = [entry for name in names for entry in current if entry.get("repository") == name]
-    common: list[Scoped] = [entry for entry in current if not entry.get("repository")]
+    current: list[Scoped] = [entry for entry in values if not entry["is_orphaned"]]
+    patterns: list[Scoped] = [entry for entry in current if not set(names).isdisjoint(entry["matches"])]
+    patterns.sort(key=lambda entry: (entry["is_shared"], rank_scope(entry["repository"])))
+    own: list[Scoped] = [entry for name in names for entry in current if entry["repository"] == name]
+    common: list[Scoped] = [entry for entry in current if not entry["repository"]]
     return common + patterns + own

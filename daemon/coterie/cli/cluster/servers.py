@@ -26,21 +26,19 @@ _THREE_SERVERS: Final = "with three servers as the voters, any one of them can f
 
 
 def build_invitation_request(labels: Sequence[str], *, server: bool, temporary: bool) -> dict[str, object]:
-    request: dict[str, object] = {"roles": ("work",) if temporary else ("submit", "work"), "labels": labels}
     if server and temporary:
         raise UserError("a server cannot be temporary", "pass only one of --server and --temporary")
-    if server or temporary:  # older daemons reject these keys
-        request["server" if server else "temporary"] = True
-    return request
+    roles = ("work",) if temporary else ("submit", "work")
+    return {"roles": roles, "labels": labels, "server": server, "temporary": temporary}
 
 
 def offer_servers_as_voters(client: "Client") -> None:
     """After a machine has become a server, say what the servers survive, and offer to make them the voters."""
     document = client.list_voters()
-    if not (servers := document.get("servers", [])):
+    if not (servers := document["servers"]):
         return
     _print_survival(len(servers))
-    if document.get("follows_servers"):
+    if document["follows_servers"]:
         print_message("the servers become the voters automatically; see: coterie voters list")
     elif sys.stdin.isatty() and click.confirm("Make the servers the voters?", default=True, err=True):
         chosen: VotersDocument = client.post("/v1/members/voters", {"voters": [item["peer"] for item in servers]})
@@ -53,9 +51,9 @@ def offer_servers_as_voters(client: "Client") -> None:
 def advise_on_invited_server(client: "Client") -> None:
     """Say what the servers survive once one more has joined, and how they become the voters."""
     document = client.list_voters()
-    count = len(document.get("servers", ())) + 1
+    count = len(document["servers"]) + 1
     _print_survival(count)
-    if document.get("follows_servers") or (count not in _SURVIVAL and not document["named"]):
+    if document["follows_servers"] or (count not in _SURVIVAL and not document["named"]):
         print_message("it becomes a voter automatically")
     else:
         print_message(f"to make the servers the voters, once it has joined: {_format_command(document)} NAME")
@@ -66,18 +64,18 @@ def _print_survival(count: int) -> None:
 
 
 def _format_command(document: "VotersDocument") -> str:
-    return shlex.join(("coterie", "voters", "set", *(server["name"] for server in document.get("servers", ()))))
+    return shlex.join(("coterie", "voters", "set", *(server["name"] for server in document["servers"])))
 
 
 def warn_about_voters(client: "Client") -> bool:
     """Warn if the quorum depends on machines that sleep. Return False if the new daemon cannot tell yet."""
     deadline = time.monotonic() + SYNC_WAIT_S_MAX
     with suppress(UserError):  # the command has already said why the daemon is not ready
-        while not (status := client.status()).get("is_synced"):
+        while not (status := client.status())["is_synced"]:
             if time.monotonic() > deadline:
                 return False
             time.sleep(POLL_INTERVAL_S)
-        if warning := status.get("voters_warning"):
-            print_message(f"warning: {warning}\nhint: {status.get('voters_fix')}")
+        if warning := status["voters_warning"]:
+            print_message(f"warning: {warning}\nhint: {status['voters_fix']}")
         return True
     return False

@@ -53,7 +53,7 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
 
 
 def _print_status(status: StatusDocument, network: str) -> None:
-    other_count = status["members"] - 1 - status.get("vanished", 0)
+    other_count = status["members"] - 1 - status["vanished"]
     is_only_member = other_count == 0
     connections = (
         "no other machines" if is_only_member else f"{status['connected']} of {other_count} other machines connected"
@@ -65,9 +65,9 @@ def _print_status(status: StatusDocument, network: str) -> None:
     print_fields(
         {
             "coterie": f"{status['coterie_name']}  {colorize(status['coterie'], 'dim')}",
-            "draining": "not accepting new work until `coterie peer drain --end`" if status.get("draining") else "",
-            "paused": f"not accepting new jobs: {status['paused']}" if status.get("paused") else "",
-            "duplicate key": flatten_line(status.get("twin", "")),
+            "draining": "not accepting new work until `coterie peer drain --end`" if status["draining"] else "",
+            "paused": f"not accepting new jobs: {status['paused']}" if status["paused"] else "",
+            "duplicate key": flatten_line(status["twin"]),
             "peer ID": status["peer"],
             "roles": ", ".join(status["roles"]),
             "labels": ", ".join(status["labels"]),
@@ -75,21 +75,21 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "network": network,
             "clock": f"{format_count(status['events'], 'event')}, digest {shorten_digest(status['digest'])}",
             "runs": _format_run_counts(status["runs"]) or "none yet",
-            "history": PARTIAL_HISTORY if status.get("is_excerpt") else "",
-            "tasks": _format_counts(status.get("tasks", {})),
-            "workers": f"{status['workers']} local" if status.get("workers") else "",
-            "singleton tasks": _format_singleton_tasks(status.get("duties", ())),
-            "dashboard": status.get("dashboard", ""),
-            **_format_isolation(status.get("isolation")),
-            "to approve": ", ".join(f"coterie approve {shorten_run_id(run)}" for run in status.get("approvals", ())),
-            "paused jobs": flatten_line(", ".join(pause["command"] for pause in status.get("pauses", ()))),
+            "history": PARTIAL_HISTORY if status["is_excerpt"] else "",
+            "tasks": _format_counts(status["tasks"]),
+            "workers": f"{status['workers']} local" if status["workers"] else "",
+            "singleton tasks": _format_singleton_tasks(status["duties"]),
+            "dashboard": status["dashboard"],
+            **_format_isolation(status["isolation"]),
+            "to approve": ", ".join(f"coterie approve {shorten_run_id(run)}" for run in status["approvals"]),
+            "paused jobs": flatten_line(", ".join(pause["command"] for pause in status["pauses"])),
             "running": ", ".join(_format_task(task) for task in status["running"]),
-            "stored for": _format_member_usage(status.get("kept_for", ()), status.get("kept_bytes_max", 0)),
-            "old files": _format_old_files(status.get("found_bytes", 0)),
-            "old runs": _format_pruning_blocker(status.get("old_runs", "")),
+            "stored for": _format_member_usage(status["kept_for"], status["kept_bytes_max"]),
+            "old files": _format_old_files(status["found_bytes"]),
+            "old runs": _format_pruning_blocker(status["old_runs"]),
             "voters": _format_voters(status),
             "recovery": _format_recovery(status),
-            "update": "; ".join(map(flatten_line, status.get("outdated", ()))),
+            "update": "; ".join(map(flatten_line, status["outdated"])),
             "data": status["data_dir"],
             "process": f"{status['pid']}, up {format_duration(status['uptime_s'])}, version {status['version']}",
         }
@@ -104,25 +104,25 @@ def _format_singleton_tasks(names: Sequence[str]) -> str:
 
 def _format_voters(status: StatusDocument) -> str:
     """Name the voters, or the reason why results cannot become final."""
-    if outdated := status.get("to_upgrade"):
+    if outdated := status["to_upgrade"]:
         return flatten_line(f"results cannot become final until these machines are upgraded: {format_names(outdated)}")
-    if status.get("lacks_history"):
+    if status["lacks_history"]:
         return "this machine has lost its history, and does not vote until another one resends it"
-    missing = status.get("missing_voters")
+    missing = status["missing_voters"]
     problem = f"; no quorum, so results are provisional; unreachable: {format_names(missing)}" if missing else ""
-    return flatten_line(", ".join(status.get("voters", ())) + problem)
+    return flatten_line(", ".join(status["voters"]) + problem)
 
 
 def _format_recovery(status: StatusDocument) -> str:
-    if removal := status.get("unverified_removal"):
+    if removal := status["unverified_removal"]:
         return f"{flatten_line(removal)}. It still runs jobs; for the steps, run: coterie recovery status"
-    return "if they are lost, run: coterie recovery status" if status.get("missing_voters") else ""
+    return "if they are lost, run: coterie recovery status" if status["missing_voters"] else ""
 
 
 def _format_isolation(isolation: IsolationDocument | None) -> dict[str, str]:
-    if isolation is None:  # older daemons do not report it
+    if isolation is None:
         return {}
-    if not (warning := isolation["problem"] or isolation.get("loss")):
+    if not (warning := isolation["problem"] or isolation["loss"]):
         return {"isolation": isolation["level"]}
     return {"isolation": f"{isolation['level']}: {warning}", "fix": isolation["remedy"]}
 

@@ -12,7 +12,6 @@ from coterie.cli.render.formatting import (
     map_peer_names,
     shorten_run_id,
 )
-from coterie.cli.runs.targets import list_executions
 from coterie.client.calls.client import Client
 from coterie.formats.documents import CapacityDocument, ExecutionDocument, JobDocument, MemberDocument, RunDocument
 from coterie.formats.short_names import hide_placeholder
@@ -99,7 +98,7 @@ def build_overview(client: Client, runs: Iterable[RunDocument]) -> TopDocument:
         "queue": sorted(queue, key=lambda job: (-(job["priority"] or 0.0), job["submitted_at"])),
         "waiting": sum(job["status"] == "waiting" and not _is_queued(job) for job in jobs),
         "executions": [
-            execution for execution in list_executions(client, EXECUTIONS_MAX) if execution["status"] == "running"
+            execution for execution in client.executions(EXECUTIONS_MAX) if execution["status"] == "running"
         ],
     }
 
@@ -117,9 +116,9 @@ def _describe_machine(member: MemberDocument, names: dict[str, str], running: in
         "slots": member["slots"],
         "free": member["free"],
         "labels": member["labels"],
-        "draining": member.get("draining", False),
-        "paused": member.get("paused", ""),
-        "capacity": member.get("capacity"),
+        "draining": member["draining"],
+        "paused": member["paused"],
+        "capacity": member["capacity"],
         "name": names[member["peer"]],
         "running": running,
     }

@@ -195,7 +195,7 @@ def _render_machine_cells(machines: Sequence[TopMachineDocument]) -> dict[str, T
 
 
 def _format_usage(machine: TopMachineDocument) -> str:
-    capacity = machine.get("capacity")
+    capacity = machine["capacity"]
     return f"  {format_capacity(capacity, brief=True)}" if capacity and machine["state"] in ONLINE_STATES else ""
 
 
@@ -213,8 +213,8 @@ def _render_machine(machine: TopMachineDocument, name: str) -> Text:
         if state in ONLINE_STATES
         else MEMBER_STATE_LABELS.get(state, state)
     )
-    label = "paused" if machine.get("paused") and state in ONLINE_STATES else label
-    label = "draining" if machine.get("draining") and state in ONLINE_STATES else label
+    label = "paused" if machine["paused"] and state in ONLINE_STATES else label
+    label = "draining" if machine["draining"] and state in ONLINE_STATES else label
     return Text.assemble((f"{symbol} ", color), name, (f"  {label:<8}", color))
 
 

@@ -91,7 +91,7 @@ def _print_voters(document: "VotersDocument", as_json: bool) -> None:
         print_message(f"the voters change to {names} once both the current and the new voters have a quorum")
     if not document["has_quorum"]:
         print_message("no quorum: results stay provisional and protected jobs wait")
-        for name in (voter["name"] for voter in document["voters"] if voter.get("restored")):
+        for name in (voter["name"] for voter in document["voters"] if voter["restored"]):
             print_message(f"{name} was restored or lost its database, so its vote does not count yet")
         print_message("if the missing voters will not return, run as an admin: coterie voters set NAME... --force")
         print_message(LOST_ADMIN_HINT)

@@ -127,8 +127,8 @@ def add(
         "default_permissions": default_permissions,
     }
     flags = {"comment_commands": comment_commands, "reuse_results": reuse_results, "share_workflows": share_workflows}
-    newer = {"workflows": files or None, "shared": shared or None, "confirm_owner": confirm_owner or None, **flags}
-    request |= {key: value for key, value in newer.items() if value is not None}  # an older daemon rejects these keys
+    given = {"workflows": files or None, "shared": shared or None, "confirm_owner": confirm_owner or None, **flags}
+    request |= {key: value for key, value in given.items() if value is not None}
     client = get_client(socket)
     if has_wildcard(location):
         _add_matching(client, add_pattern(client, {**request, "auto": auto}), request, as_json)
@@ -140,25 +140,25 @@ def add(
         return
     print_outcome(document["repository"], f"added {document['repository']}")
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; the next push starts its workflows")
-    if not document.get("runs_all_workflows", True):
+    if not document["runs_all_workflows"]:
         print_message(
             "only those that were chosen with -w or migrated run; to take over others from the forge's Actions, use "
             "`coterie repository migrate`; if the forge runs none, add -w '*' to run all"
         )
-    if document.get("reuses_results"):
+    if document["reuses_results"]:
         print_message("a job is skipped if an identical one has succeeded; `coterie explain RUN` gives the reasons")
-    if document.get("shares_workflows"):
+    if document["shares_workflows"]:
         print_message("anyone who can push to a private repository of the same owner can use and read its files")
-    if document.get("host_type") == "git":
+    if document["host_type"] == "git":
         print_message("no forge was found there, so it gets no statuses or pull requests; for those, add its web URL")
-    for note in document.get("notes", ()):
+    for note in document["notes"]:
         print_message(note)
-    if document.get("is_shared") and with_token and not shared:
+    if document["is_shared"] and with_token and not shared:
         print_message("only this machine uses that token; to replace the servers' token, add --shared")
-    is_alone = len(document.get("pollers", ())) == 1 and not document.get("is_shared")
-    if document.get("host_type") != "directory" and is_alone:
+    is_alone = len(document["pollers"]) == 1 and not document["is_shared"]
+    if document["host_type"] != "directory" and is_alone:
         print_message("only this machine can poll it; run the same command on another so that it can take over")
-    if document.get("is_public"):
+    if document["is_public"]:
         print_message(
             "it is public: approved pull requests from forks run on any machine, in the strict sandbox; "
             "a machine refuses them with `policy: {untrusted: false}`"
@@ -167,7 +167,7 @@ def add(
 
 
 def _add_matching(client: Client, pattern: PatternDocument, request: Body, as_json: bool) -> None:
-    urls = pattern.get("selected", {})
+    urls = pattern["selected"]
 
     def add_one(name: str) -> RepositoryDocument:
         body = {**request, "location": urls[name]}
@@ -196,9 +196,9 @@ def _add_matching(client: Client, pattern: PatternDocument, request: Body, as_js
 
 
 def _list_warnings(document: RepositoryDocument) -> list[str]:
-    warnings = list(document.get("problems") or filter(None, [document["problem"]]))
-    warnings += document.get("warnings", ())
-    if events := document.get("unserved_events"):
+    warnings = list(document["problems"] or filter(None, [document["problem"]]))
+    warnings += document["warnings"]
+    if events := document["unserved_events"]:
         warnings.append(f"these triggers in its workflows are not served: {', '.join(events)}")
     return warnings
 
@@ -269,17 +269,17 @@ def _print_warnings(client: Client, repository: RepositoryDocument) -> None:
 
     for warning in _list_warnings(repository):
         print_message(f"warning: {warning}")
-    names = repository.get("bound_names", ())
+    names = repository["bound_names"]
     secrets = filter_by_repository(client.list_values("secret")["values"], names)
     rules = list_environment_rules(client)
-    closing = [entry for entry in rules if not set(names).isdisjoint(entry.get("closes", ()))]
+    closing = [entry for entry in rules if not set(names).isdisjoint(entry["closes"])]
     warn_about_closed_environments(closing)
     protections = [item for name in names or [""] for item in fetch_protection(client, "", name)["secrets"]]
     guarded = [item["secret"] for item in protections if item["access"] != "open"]
     protected = sorted({entry["name"] for entry in secrets if entry in guarded})
     unprotected = [entry for entry in secrets if entry not in guarded]
-    scoped = sorted({entry["name"] for entry in unprotected if entry.get("repository")})
-    unscoped = sorted({entry["name"] for entry in unprotected if not entry.get("repository")} - {*scoped})
+    scoped = sorted({entry["name"] for entry in unprotected if entry["repository"]})
+    unscoped = sorted({entry["name"] for entry in unprotected if not entry["repository"]} - {*scoped})
     if not secrets:
         print_message("pushes to this repository cannot read any secrets stored on this machine")
         return
@@ -290,7 +290,7 @@ def _print_warnings(client: Client, repository: RepositoryDocument) -> None:
         print_message(f"  set for all repositories: {', '.join(unscoped)}; see: coterie secret set --help")
     if protected:
         print_message(f"  subject to environment rules: {', '.join(protected)}; see: coterie environment list")
-    if repository.get("mode") == "added":
+    if repository["mode"] == "added":
         _warn_about_local_secrets(client, names)
 
 
@@ -298,7 +298,7 @@ def _warn_about_local_secrets(client: Client, names: Sequence[str]) -> None:
     from coterie.cli.cluster.secrets import filter_by_repository
 
     secrets = filter_by_repository(client.list_values("secret")["values"], names)
-    if local := ", ".join(sorted({entry["name"] for entry in secrets if not entry.get("is_shared")})):
+    if local := ", ".join(sorted({entry["name"] for entry in secrets if not entry["is_shared"]})):
         print_message(f"local, so empty when another machine polls: {local}; see: coterie secret share --help")
 
 
@@ -325,7 +325,7 @@ def list_(socket: Path | None, as_json: bool, registered: bool) -> None:
     if as_json:
         print_json(document)
         return
-    patterns = document.get("patterns", [])
+    patterns = document["patterns"]
     if not document["repositories"] and not patterns:
         print_message("no repositories are watched or added; add one with: coterie repository add URL")
         return
@@ -353,9 +353,9 @@ def _format_row(document: RepositoryDocument) -> list[str]:
     return [
         document["repository"],
         document["default_branch"],
-        ",".join(document["branches"]) or _BRANCHES_BY_MODE.get(document.get("mode", ""), "all"),
-        document.get("mode", "watched"),
-        document.get("polled_by", ""),
+        ",".join(document["branches"]) or _BRANCHES_BY_MODE.get(document["mode"], "all"),
+        document["mode"],
+        document["polled_by"],
         format_age(document["looked_at"]) if document["looked_at"] else "",
         document["directory"],
     ]

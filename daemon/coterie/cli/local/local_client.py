@@ -77,7 +77,7 @@ class LocalClient(Client):
 
     def members(self) -> MembersDocument:
         """Return no members, because a local run involves no other machines."""
-        return {"members": [], "schema": "coterie.members/1"}
+        return {"members": [], "former": [], "shared_invitations": [], "schema": "coterie.members/1"}
 
     def events(self, run: str | None = None, within_s: float | None = None) -> Generator[tuple[str, Any]]:
         """Yield the run whenever it changes, until it finishes. Raise TimeoutError after `within_s`."""

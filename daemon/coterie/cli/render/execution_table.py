@@ -40,7 +40,7 @@ def format_step_duration(step: ExecutionStepDocument) -> str:
 
 def format_step_note(step: ExecutionStepDocument) -> str:
     """Return the reason why a step failed, was skipped, or is waiting."""
-    if step["state"] == "pending" and (due_at := step.get("due_at")):
+    if step["state"] == "pending" and (due_at := step["due_at"]):
         suffix = f": {step['reason']}" if step["reason"] else ""
         return f"retrying at {format_clock_time(due_at)}{suffix}"
     return step["reason"]
@@ -72,7 +72,7 @@ def format_input_request(ask: AskDocument) -> str:
     form = ask["form"]
     fields = ", ".join(form.get("properties", {}))
     prompt = str(form.get("title") or "")
-    deadline_note = f", until {format_clock_time(deadline)}" if (deadline := ask.get("deadline_at")) else ""
+    deadline_note = f", until {format_clock_time(deadline)}" if (deadline := ask["deadline_at"]) else ""
     return f"{prompt} ({fields}){deadline_note}" if prompt else f"{fields}{deadline_note}"
 
 

@@ -42,8 +42,8 @@ def _explain_job(job: "JobDocument", steps: "Sequence[StepDocument]") -> str:
     if step is None or not step["reason"]:
         return job["reason"]
     if job["status"] != "failure":
-        return explain_exit_code(job["reason"], step.get("cause", ""))
-    return explain_step_failure(step["name"], step["reason"], step.get("cause", ""))
+        return explain_exit_code(job["reason"], step["cause"])
+    return explain_step_failure(step["name"], step["reason"], step["cause"])
 
 
 def print_failures(failed: Mapping[str, FailedStep], names: Mapping[str, str] | None = None) -> None:

@@ -74,7 +74,7 @@ def format_run_time(document: Timed) -> str:
 
 
 def get_run_conclusion(run: "RunDocument") -> str:
-    """Return the status to display for a run. Older daemons send no `conclusion` key."""
+    """Return the status to display for a run."""
     return get_conclusion(run["status"], (job["status"] for job in run["jobs"]))
 
 
@@ -84,7 +84,7 @@ def name_job(job: "JobDocument") -> str:
 
 
 def get_job_name(job: "JobDocument") -> str:
-    """Return a job's name for JSON output, on one line. Older daemons send only its ID."""
+    """Return a job's name for JSON output, on one line."""
     return " ".join(job.get("name", "").split()) or job["id"]
 
 
@@ -150,7 +150,7 @@ def format_local_time(timestamp: str) -> str:
 
 def map_peer_names(members: "MembersDocument") -> dict[str, str]:
     """Map the peer IDs of current and former members to names. Duplicate names get an ID suffix."""
-    all_members: list[MemberDocument | FormerMemberDocument] = [*members["members"], *members.get("former", ())]
+    all_members: list[MemberDocument | FormerMemberDocument] = [*members["members"], *members["former"]]
     names = [member["name"] for member in all_members]
     return {
         member["peer"]: _disambiguate_name(member["name"], member["peer"], names.count(member["name"]))

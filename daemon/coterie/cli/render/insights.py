@@ -6,7 +6,7 @@ from typing import Final
 from coterie.cli.render.formatting import format_age, format_count, format_duration, map_job_names, shorten_run_id
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute, quote_segment
+from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import (
     CommitDocument,
     DeploymentDocument,
@@ -25,21 +25,17 @@ MESSAGE_LINES_SHOWN: Final = 3
 
 
 def fetch_test_histories(client: Client, run: RunDocument, jobs: Sequence[JobStepsDocument]) -> list[HistoryDocument]:
-    """Return the histories of a run's failed and flaky tests. Local runs and older daemons have none."""
-    if "folder" not in run and any(job.get("tests") for job in jobs):
-        with OptionalRoute():
-            return client.test_histories(run["run"])["tests"]
+    """Return the histories of a run's failed and flaky tests. Local runs have none."""
+    if "folder" not in run and any(job["tests"] for job in jobs):
+        return client.test_histories(run["run"])["tests"]
     return []
 
 
 def fetch_pending_deployments(client: Client, run: RunDocument) -> list[PendingDeploymentDocument]:
     """Return what the approvals that a run is waiting for would deploy."""
     if any(job.get("approvers") for job in run["jobs"]):
-        with OptionalRoute():
-            document: PendingDeploymentsDocument = client.get(
-                f"/v1/runs/{quote_segment(run['run'])}/pending-deployments"
-            )
-            return document["environments"]
+        document: PendingDeploymentsDocument = client.get(f"/v1/runs/{quote_segment(run['run'])}/pending-deployments")
+        return document["environments"]
     return []
 
 
@@ -62,7 +58,7 @@ def _format_job_tests(
     job: JobStepsDocument, name: str, histories: Mapping[tuple[str, str], HistoryDocument]
 ) -> Iterator[str]:
     flaky = [test for test in histories.values() if test["outcome"] == "passed"]
-    if not (tests := job.get("tests")) or not (tests["failed"] or tests["problem"] or flaky):
+    if not (tests := job["tests"]) or not (tests["failed"] or tests["problem"] or flaky):
         return
     problem = f"; {tests['problem']}" if tests["problem"] else ""
     yield f"{name}: {format_count(tests['failed'], 'test')} failed, {tests['passed']:,} passed{problem}"
@@ -84,26 +80,26 @@ def _name_test(suite: str, name: str, history: HistoryDocument | None) -> str:
 def format_pending_deployments(environments: Sequence[PendingDeploymentDocument]) -> Iterator[str]:
     """Yield the commits that an approval would add to each environment, or remove from it."""
     for pending in environments:
-        name, current, commits = flatten_line(pending["environment"]), pending["current"], pending.get("commits", [])
-        if newer := pending.get("overtaken_by"):
+        name, current, commits = flatten_line(pending["environment"]), pending["current"], pending["commits"]
+        if newer := pending["overtaken_by"]:
             yield flatten_line(f"{name}: run {shorten_run_id(newer)} is newer and has already started deploying")
             yield "  this job will be cancelled even if it is approved; only a rerun rolls back"
             continue
-        yield from _warn_about_interruption(name, pending.get("interrupted"))
+        yield from _warn_about_interruption(name, pending["interrupted"])
         if current is None:
             yield f"{name} has no earlier deployment"
             continue
-        count = format_count(len(commits), "commit" if pending.get("is_complete") else "known commit")
-        change = "rolls back" if pending.get("is_rollback") else "adds"
+        count = format_count(len(commits), "commit" if pending["is_complete"] else "known commit")
+        change = "rolls back" if pending["is_rollback"] else "adds"
         yield flatten_line(f"{name} is at {current['commit']['sha'][:7]}; this {change} {count}")
         yield from (f"  {_format_commit(commit)}" for commit in commits)
-        if not pending.get("is_complete"):
-            yield flatten_line(f"  there may be other changes {pending.get('compare_url', '')}".rstrip())
+        if not pending["is_complete"]:
+            yield flatten_line(f"  there may be other changes {pending['compare_url']}".rstrip())
 
 
 def format_deployments(document: DeploymentsDocument) -> Iterator[str]:
     """Yield the deployments that are waiting, and each environment's current deployment and history."""
-    if waiting := document.get("waiting", []):
+    if waiting := document["waiting"]:
         yield "waiting to deploy:"
     for item in waiting:
         job, source = f"{shorten_run_id(item['run'])} {item['job_name']}", f"{item['commit']['sha'][:7]} {item['ref']}"
@@ -113,7 +109,7 @@ def format_deployments(document: DeploymentsDocument) -> Iterator[str]:
         current = environment["current"]
         state = f"{_format_commit(current['commit'])}  {current['url']}" if current else "no successful deployment"
         yield flatten_line(f"{environment['environment']}: {state}".rstrip())
-        yield from _warn_about_interruption(environment["environment"], environment.get("interrupted"))
+        yield from _warn_about_interruption(environment["environment"], environment["interrupted"])
         older = [current] if current and current not in environment["history"] else []
         yield from (f"  {_format_deployment(item)}" for item in (*environment["history"], *older))
     if not document["environments"]:
@@ -122,15 +118,15 @@ def format_deployments(document: DeploymentsDocument) -> Iterator[str]:
 
 def _warn_about_interruption(environment: str, deployment: DeploymentDocument | None) -> Iterator[str]:
     if deployment is not None:
-        event = f"a deployment of {deployment['commit']['sha'][:7]} was interrupted on {deployment.get('machine')}"
+        event = f"a deployment of {deployment['commit']['sha'][:7]} was interrupted on {deployment['machine']}"
         yield flatten_line(f"warning: {event}, so {environment} may be partly changed")
 
 
 def _format_deployment(deployment: DeploymentDocument) -> str:
     parts = (
         f"{shorten_run_id(deployment['run'])} {deployment['job'] or 'all jobs'}: {deployment['status']}",
-        "interrupted and may be incomplete" if deployment.get("is_interrupted") else "",
-        f"on {deployment['machine']}" if deployment.get("is_interrupted") and "machine" in deployment else "",
+        "interrupted and may be incomplete" if deployment["is_interrupted"] else "",
+        f"on {deployment['machine']}" if deployment["is_interrupted"] and "machine" in deployment else "",
         format_age(deployment["ended_at"]),
         f"{deployment['commit']['sha'][:7]} {deployment['ref']}".strip(),
         "with uncommitted changes" if deployment["is_trial"] else "",

@@ -23,7 +23,7 @@ ACTIVITIES: Final = {"preparing": "preparing", "ready": "waiting for items", "ab
 def find_list(run: "RunDocument") -> "MapDocument | None":
     """Return the run's list, if it consists of nothing else."""
     for entry in run.get("maps", ()):
-        if entry.get("dispatcher") and all(job["id"] in (entry["id"], *entry["parts"]) for job in run["jobs"]):
+        if entry["dispatcher"] and all(job["id"] in (entry["id"], *entry["parts"]) for job in run["jobs"]):
             return entry
     return None
 
@@ -43,7 +43,7 @@ def format_result(run: "RunDocument", entry: "MapDocument") -> str:
     text = format_count(total, "item")
     if entry["done"] != total:
         text = f"{entry['done']:,} of {text}"
-    if machines := sum(bool(machine["done"] or machine["failed"]) for machine in entry.get("machines", ())):
+    if machines := sum(bool(machine["done"] or machine["failed"]) for machine in entry["machines"]):
         text += f" on {format_count(machines, 'machine')}"
     text += f" in {format_duration(seconds_between(run['submitted_at'], run['ended_at']))}"
     return text + format_shortfall(entry["failed"], total - entry["done"] - entry["failed"])
@@ -58,7 +58,7 @@ def format_shortfall(failed: int, unfinished: int) -> str:
 
 def format_activity(entry: "MapDocument") -> str:
     """Return a text such as `on 2 machines; gamma is preparing`."""
-    machines = entry.get("machines", ())
+    machines = entry["machines"]
     ready = sum(machine["activity"] == "ready" for machine in machines)
     preparing = [machine["name"] for machine in machines if machine["activity"] == "preparing"]
     parts = [f"on {format_count(ready, 'machine')}"] if ready else []
@@ -83,7 +83,7 @@ def format_map_errors(run: "RunDocument", entry: "MapDocument") -> Iterator[str]
             tuple(group["machines"]),
             tuple(NamedItem(item["number"], item["text"]) for item in group["examples"]),
         )
-        for group in entry.get("errors", ())
+        for group in entry["errors"]
     ]
     return format_errors(groups, entry["failed"], lambda number: name_item(run, entry, number))
 
@@ -114,7 +114,7 @@ def format_wait(run: "RunDocument") -> str:
 def format_failed_items(run: "RunDocument") -> Iterator[str]:
     """A map that runs in batches reports its first failed items, and not groups."""
     for entry in run.get("maps", ()):
-        if entry.get("errors"):
+        if entry["errors"]:
             yield from format_map_errors(run, entry)
             continue
         for item in entry["failures"]:

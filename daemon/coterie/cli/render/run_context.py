@@ -11,25 +11,25 @@ CONTEXT_KEYS: Final = ("requested_by", "inputs", "commit_url", "pull_request_url
 
 
 def select_context(row: RunRowDocument | None) -> dict[str, object]:
-    """Return the keys that `--json` adds to a run. Local runs and older daemons have none."""
+    """Return the keys that `--json` adds to a run. Local runs have none."""
     return {key: value for key, value in (row or {}).items() if key in CONTEXT_KEYS}
 
 
 def format_source(row: RunRowDocument) -> str:
     """Return the repository, branch, commit and actor of a run, as far as they are known."""
-    commit = f"{row.get('head', row['commit'])[:7]} {row['title']}".strip()
-    parts = row.get("repository"), row["branch"] or row["tag"] or row.get("head_branch"), commit, row.get("actor")
+    commit = f"{row['head'][:7]} {row['title']}".strip()
+    parts = row["repository"], row["branch"] or row["tag"] or row["head_branch"], commit, row["actor"]
     return flatten_line(" · ".join(filter(None, parts)))
 
 
 def format_request(run: RunDocument, row: RunRowDocument | None) -> Iterator[str]:
     """Yield the requester and the inputs of a run that has inputs or needs approval."""
-    if row is None or "inputs" not in row:
+    if row is None:
         return
     inputs = row["inputs"]
     if not inputs and not any(job.get("environments") for job in run["jobs"]):
         return
-    if requester := row.get("requested_by"):
+    if requester := row["requested_by"]:
         yield flatten_line(f"requested by {requester}")
     if inputs is None:
         yield "inputs unknown: no reachable machine has the run's plan"
@@ -39,12 +39,12 @@ def format_request(run: RunDocument, row: RunRowDocument | None) -> Iterator[str
 
 def format_breakage(row: RunRowDocument | None) -> Iterator[str]:
     """Yield the commits between the last successful run of a failing workflow and the first failed one."""
-    if row is None or not (breakage := row.get("breakage")):
+    if row is None or not (breakage := row["breakage"]):
         return
     first, commits = breakage["first_failure"], breakage["commits"]
     since = "this run" if first == row["run"] else f"run {shorten_run_id(first)}"
     start = flatten_line(f"failing on {row['branch']} since {since}")
-    if fixed := breakage.get("next_success"):
+    if fixed := breakage["next_success"]:
         start = flatten_line(f"failed on {row['branch']} from {since} until run {shorten_run_id(fixed)} succeeded")
     last = f"run {shorten_run_id(breakage['last_success'])}"
     if not commits:

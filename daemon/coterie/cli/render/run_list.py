@@ -51,50 +51,48 @@ class ListedRun(NamedTuple):
 
 
 def _is_command_or_map(row: RunRowDocument) -> bool:
-    return bool(row.get("is_command") or row.get("items"))
+    return bool(row["is_command"] or row["items"])
 
 
 def _get_kind(row: RunRowDocument) -> str:
-    if row.get("is_debug"):
+    if row["is_debug"]:
         return "debug"
     if _is_command_or_map(row):
         return "run"
-    return "shadow" if row.get("is_shadow") else "trial" if row.get("is_trial") else "run"
+    return "shadow" if row["is_shadow"] else "trial" if row["is_trial"] else "run"
 
 
 def format_run_name(row: RunRowDocument) -> str:
     """Return a name such as `CI #42` or `CI #42, shadow run`."""
     kind = _get_kind(row)
-    return name_run(row["workflow"], row.get("run_number")) + ("" if kind == "run" else f", {kind} run")
+    return name_run(row["workflow"], row["run_number"]) + ("" if kind == "run" else f", {kind} run")
 
 
 def describe_row(row: RunRowDocument) -> ListedRun:
-    """Describe a run of the coterie. An older daemon omits the repository and the actor."""
-    counts = row.get("shown_jobs") or row["jobs"]
-    total, attempt, failure = sum(counts.values()), row.get("run_attempt", 1), row["failure"]
-    branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row.get("pull_request") else row["branch"]
-    why = row.get("why") or ""
+    """Describe a run of the coterie."""
+    counts = row["shown_jobs"] or row["jobs"]
+    total, attempt, failure = sum(counts.values()), row["run_attempt"], row["failure"]
+    branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row["pull_request"] else row["branch"]
+    why = row["why"] or ""
     listed = ListedRun(
         shorten_run_id(row["run"]),
         _get_kind(row),
-        format_status(
-            "waiting for approval" if row.get("awaits_approval") else get_conclusion(row["status"], row["jobs"])
-        )
-        + (" (provisional)" if row.get("is_provisional") else "")
+        format_status("waiting for approval" if row["awaits_approval"] else get_conclusion(row["status"], row["jobs"]))
+        + (" (provisional)" if row["is_provisional"] else "")
         + _format_late_cancel(row),
-        name_run(row["workflow"], row.get("run_number")) + (f" (attempt {attempt})" if attempt > 1 else ""),
-        row.get("repository", ""),
+        name_run(row["workflow"], row["run_number"]) + (f" (attempt {attempt})" if attempt > 1 else ""),
+        row["repository"],
         branch or row["tag"],
         row["title"],
-        row.get("person") or row.get("actor") or ("" if row.get("is_automatic") else row["submitter"]),
+        row["person"] or row["actor"] or ("" if row["is_automatic"] else row["submitter"]),
         row["event"],
-        "" if row.get("items") else _format_progress(total - sum(counts.get(name, 0) for name in _UNFINISHED), total),
-        row.get("items", ""),
+        "" if row["items"] else _format_progress(total - sum(counts.get(name, 0) for name in _UNFINISHED), total),
+        row["items"],
         row["submitted_at"],
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
-        f"{failure.get('job_name') or failure['job']}: {failure['message']}"
+        f"{failure['job_name'] or failure['job']}: {failure['message']}"
         if failure
-        else (why if why.startswith(QUORUM_WAIT) else row.get("obsolete_reason", "")),
+        else (why if why.startswith(QUORUM_WAIT) else row["obsolete_reason"]),
     )
     if _is_command_or_map(row):
         return listed._replace(title="", event="", done="", failure=failure["message"] if failure else listed.failure)
@@ -102,9 +100,9 @@ def describe_row(row: RunRowDocument) -> ListedRun:
 
 
 def _format_late_cancel(row: RunRowDocument) -> str:
-    if not (name := row.get("cancelled_by")) or row["status"] != "success":
+    if not (name := row["cancelled_by"]) or row["status"] != "success":
         return ""
-    return flatten_line(f" (cancelled too late by {name} {format_age(row.get('cancelled_at'))})")
+    return flatten_line(f" (cancelled too late by {name} {format_age(row['cancelled_at'])})")
 
 
 def describe_failure(run: RunDocument, row: RunRowDocument | None) -> dict[str, str]:

@@ -47,9 +47,7 @@ class Clone:
 
         The same repository has other hosts and paths in an SSH URL, and on other machines.
         """
-        names = {
-            item["repository"]: {item["repository"].lower(), *item.get("bound_names", ())} for item in repositories
-        }
+        names = {item["repository"]: {item["repository"].lower(), *item["bound_names"]} for item in repositories}
         own = find_repository_names(self.directory)
         if exact := {name for name, others in names.items() if not others.isdisjoint(own)}:
             return exact

@@ -35,7 +35,7 @@ def may_lack_log(run: RunDocument, job: JobDocument, error: RequestRejected) -> 
 
     A lost attempt has no result. It may have been a claim that never started, which only its machine can tell.
     """
-    is_pilot = any(job["job"] == name_pilots(entry.get("dispatcher", "")) for entry in run.get("maps", ()))
+    is_pilot = any(job["job"] == name_pilots(entry["dispatcher"]) for entry in run.get("maps", ()))
     if not is_pilot or job["log"]:
         return False
     return error.code == NotFound.code or all(attempt["status"] != "lost" for attempt in job["attempts"])
@@ -129,7 +129,7 @@ class WorkLogs:
 
     def list_gaps(self) -> list[str]:
         """Say which logs could not be read. A machine that has finished items must have one."""
-        shares = (share for entry in self._run.get("maps", ()) for share in entry.get("machines", ()))
+        shares = (share for entry in self._run.get("maps", ()) for share in entry["machines"])
         unread = {share["name"] for share in shares if share["done"] or share["failed"]} - self._readable
         errors = {machine: error for machine, error in self._doubts.items() if machine in unread} | self._errors
         return [f"messages from {machine} are missing: {error.message}" for machine, error in errors.items()]

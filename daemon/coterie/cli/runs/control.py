@@ -153,7 +153,7 @@ def _refuse_unnamed_commit(run: RunDocument) -> None:
 
 def _find_run_awaiting_approval(client: Client) -> str:
     """Return the only run waiting for this machine's approval. Raise NotFound if none, UserError if several."""
-    runs: list[str] = client.status().get("approvals", [])
+    runs: list[str] = client.status()["approvals"]
     if not runs:
         raise NotFound(
             "no run is waiting for this machine's approval", "to see runs waiting for other approvers: coterie list"

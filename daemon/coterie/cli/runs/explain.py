@@ -104,11 +104,10 @@ def _add_state_waits(client: Client, run: str, steps: Sequence[Document]) -> Non
 
 
 def _add_rankings(client: Client, run: str, steps: Sequence[Document]) -> None:
-    with OptionalRoute():
-        for step in steps:
-            ranking: RankingDocument = client.get(f"/v1/workflows/{quote_segment(run)}/ranking", job=step["step"])
-            if ranking["candidates"]:
-                step["ranking"] = ranking
+    for step in steps:
+        ranking: RankingDocument = client.get(f"/v1/workflows/{quote_segment(run)}/ranking", job=step["step"])
+        if ranking["candidates"]:
+            step["ranking"] = ranking
 
 
 def _print_ranking(ranking: "RankingDocument") -> None:
@@ -170,7 +169,7 @@ def _explain_job(job: JobDocument, jobs: Sequence[JobDocument], members: Members
 
 def _format_priority_change(job: JobDocument, priority: float) -> str:
     """Describe how waiting has raised a job's priority, or return ""."""
-    current = job.get("priority_now")  # older daemons do not report it
+    current = job.get("priority_now")
     return (
         ""
         if current is None or current >= priority

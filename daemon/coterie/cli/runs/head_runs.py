@@ -80,7 +80,7 @@ class HeadRuns:
             return []
         if wait_s is not None:
             return self._wait(pushed, wait_s, is_patient=True)
-        is_discovering = any(item.get("mode") == "discovered" for item in repositories)
+        is_discovering = any(item["mode"] == "discovered" for item in repositories)
         is_recorded = not _collect_names(repositories).isdisjoint(map(str.lower, self._own))
         may_be_polled = is_recorded or is_discovering or rows or self._clone.find_repositories(repositories, depth=1)
         if not may_be_polled and self._clone.query("remote"):
@@ -127,7 +127,7 @@ class HeadRuns:
             return False  # the whole pull request is held, for example until its approval
         refs = {change["ref"] for change in changes} | {row["branch"] or row["tag"] for row in rows}
         has_pull_request = any(change["pull_request"] for change in changes)
-        defaults = {item.get("default_branch") for item in self._repositories if item["repository"] in self._own}
+        defaults = {item["default_branch"] for item in self._repositories if item["repository"] in self._own}
         if is_patient and not has_pull_request and not self._branches <= defaults:
             return False
         # No poller sees a fork's branch. Otherwise, the commit of a pull request may just have been pushed to its base.
@@ -174,4 +174,4 @@ class HeadRuns:
 
 
 def _collect_names(repositories: Sequence[RepositoryDocument]) -> set[str]:
-    return {name for item in repositories for name in (item["repository"].lower(), *item.get("bound_names", ()))}
+    return {name for item in repositories for name in (item["repository"].lower(), *item["bound_names"])}

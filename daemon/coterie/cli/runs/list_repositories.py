@@ -47,7 +47,7 @@ def resolve_repository(client: Client, text: str, recorded: RecordedNames, local
     known = {*local_names, *(key.lower() for key, names in recorded.items() if not find_hosted_name(names))}
     if name not in known:
         with suppress(DaemonNotRunning):
-            known = {row.get("repository", "") for row in client.run_rows(1, repository=name)["rows"]}
+            known = {row["repository"] for row in client.run_rows(1, repository=name)["rows"]}
     return name, name in known
 
 

@@ -54,7 +54,7 @@ def describe_outcome(run: RunDocument, names: Mapping[str, str]) -> Iterator[str
         yield cancellation
     elif entry is not None:
         lister_failures = (job["reason"] for job in run["jobs"] if job["has_failed"] and entry["total"] is None)
-        yield from filter(None, [entry.get("problem") or next(lister_failures, "")])
+        yield from filter(None, [entry["problem"] or next(lister_failures, "")])
     if wait := format_wait(run):
         yield f"not started yet: {wait}"
         yield from dict.fromkeys(reason for job in run["jobs"] for reason in describe_rejections(job, names))
@@ -76,7 +76,7 @@ def _describe_command(run: RunDocument, names: Mapping[str, str]) -> Iterator[st
 
 def _print_items(run: RunDocument, entry: MapDocument) -> None:
     is_running = entry["status"] == "running"
-    if rows := [format_machine_row(machine, is_running=is_running) for machine in entry.get("machines", ())]:
+    if rows := [format_machine_row(machine, is_running=is_running) for machine in entry["machines"]]:
         print()
         used = [column for column in range(len(MACHINE_HEADINGS)) if any(row[column] for row in rows)]
         print_table([MACHINE_HEADINGS[column] for column in used], [[row[column] for column in used] for row in rows])
@@ -88,7 +88,7 @@ def _print_items(run: RunDocument, entry: MapDocument) -> None:
 
 def _iter_hints(run: RunDocument, entry: MapDocument | None) -> Iterator[str]:
     name = shorten_run_id(run["run"])
-    errors = entry.get("errors", ()) if entry else ()
+    errors = entry["errors"] if entry else ()
     selection = f" --item {min(item['number'] for item in errors[0]['examples'])}" if errors else ""
     yield f"logs: coterie logs {name}{selection}"
     if run.get("is_command"):

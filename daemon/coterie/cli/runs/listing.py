@@ -27,8 +27,8 @@ from coterie.cli.runs.list_filters import (
     parse_filters,
 )
 from coterie.cli.runs.pages import open_page
-from coterie.cli.runs.targets import HTTP_NOT_FOUND, is_execution, list_executions, warn_only_local
-from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
+from coterie.cli.runs.targets import is_execution, warn_only_local
+from coterie.client.calls.client import Client, DaemonNotRunning
 from coterie.formats.documents import RunOrExecutionDocument, RunRowDocument
 from coterie_protocols.errors import UserError
 
@@ -76,7 +76,7 @@ def list_(
     first = [] if "repository" in filters else list(filter(_is_from_working_directory, local))
     own_local, other_local = list(map(_describe, first)), [_describe(item) for item in local if item not in first]
     try:
-        executions = [item for item in list_executions(client, searched) if matches_filters(item, filters)][:limit]
+        executions = [item for item in client.executions(searched) if matches_filters(item, filters)][:limit]
     except DaemonNotRunning as error:
         if not all_local:
             raise
@@ -124,21 +124,11 @@ def _build_query(filters: Mapping[str, Any]) -> dict[str, Any]:
 
 def _fetch_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> dict[str, Any]:
     """Return the runs of the coterie. Like a local run, each has a `failure` that explains its first failed job."""
-    rows = _fetch_rows_if_supported(client, limit, filters) or []
+    rows = _fetch_rows(client, limit, filters)
     runs = [client.run(row["run"]) for row in rows] if filters else client.runs(limit)["runs"]
     rows_by_run = {row["run"]: row for row in rows}
     described = [{**run, **describe_failure(run, rows_by_run.get(run["run"]))} for run in runs]
     return {"runs": described, "schema": "coterie.runs/1"}
-
-
-def _fetch_rows_if_supported(client: Client, limit: int, filters: Mapping[str, Any]) -> list[RunRowDocument] | None:
-    """Return None if the daemon is too old to have summaries."""
-    try:
-        return _fetch_rows(client, limit, filters)
-    except RequestRejected as error:
-        if filters or error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return None
 
 
 def _fetch_rows(client: Client, limit: int, filters: Mapping[str, Any]) -> list[RunRowDocument]:
@@ -146,9 +136,7 @@ def _fetch_rows(client: Client, limit: int, filters: Mapping[str, Any]) -> list[
     before: str | None = ""
     while before is not None and len(rows) < limit:
         page = client.run_rows(min(limit - len(rows), PAGE_ROWS), before=before, **_build_query(filters))
-        if filters and "repositories" not in page:
-            raise UserError("the running daemon is too old to filter runs", "restart it: coterie restart")
-        matches = [row for row in page["rows"] if matches_repository(row.get("repository", ""), filters)]
+        matches = [row for row in page["rows"] if matches_repository(row["repository"], filters)]
         # The daemon returns longer names only if none of its runs has the full name, so later pages have none either.
         rows, before = rows + matches, page["next"] if matches else None
     return rows
@@ -156,8 +144,7 @@ def _fetch_rows(client: Client, limit: int, filters: Mapping[str, Any]) -> list[
 
 def _describe_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> tuple[list[ListedRun], list[ListedRun]]:
     """Return the runs of the working directory's repository, and the other runs of the coterie."""
-    if (rows := _fetch_rows_if_supported(client, limit, filters)) is None:
-        return [], list(map(describe_run, client.runs(limit)["runs"]))
+    rows = _fetch_rows(client, limit, filters)
     own = _fetch_own_rows(client, rows, limit, filters)
     own_ids = {row["run"] for row in own}
     return list(map(describe_row, own)), [describe_row(row) for row in rows if row["run"] not in own_ids]
@@ -169,7 +156,7 @@ def _fetch_own_rows(
     from coterie.cli.runs.clone import find_clone
     from coterie.source.git.repository_names import find_hosted_name, find_repository_names
 
-    if not rows or "head" not in rows[0] or "repository" in filters or (clone := find_clone()) is None:
+    if not rows or "repository" in filters or (clone := find_clone()) is None:
         return []
     names = clone.identify(rows)
     if not names and len(rows) == limit:  # its runs may be older than the others

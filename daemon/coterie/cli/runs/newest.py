@@ -10,7 +10,7 @@ from coterie.cli.options import Command, complete_run, get_client, reject_empty
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_message
 from coterie.cli.render.terminal_text import flatten_line
-from coterie.cli.runs.targets import LAST, get_creation_time, get_target_id, list_executions, warn_only_local
+from coterie.cli.runs.targets import LAST, get_creation_time, get_target_id, warn_only_local
 from coterie.client.calls.client import Client, DaemonNotRunning
 from coterie.formats.documents import RunOrExecutionDocument
 from coterie_protocols.errors import NotFound
@@ -42,7 +42,7 @@ def _find_newest_run(client: Client) -> RunOrExecutionDocument:
         candidates.append(LocalClient().find(LAST))
     try:
         candidates += client.runs(1)["runs"]
-        candidates += list_executions(client, 1)
+        candidates += client.executions(1)
     except DaemonNotRunning as error:
         if not candidates:
             raise

@@ -11,7 +11,6 @@ from coterie.cli.runs.clone import find_clone, select_pushed_runs
 from coterie.cli.runs.list_filters import resolve_commit
 from coterie.cli.runs.targets import NOT_FOUND, USAGE
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute
 from coterie.formats.documents import ReasonsDocument, RepositoryReasonsDocument, RunRowDocument
 from coterie.formats.short_names import matches_tail
 from coterie_protocols.errors import NotFound, UserError
@@ -49,10 +48,8 @@ def format_reasons(repositories: Sequence[RepositoryReasonsDocument]) -> Iterato
 
 
 def fetch_reasons(client: Client, commit: str = "") -> list[RepositoryReasonsDocument]:
-    with OptionalRoute():
-        document: ReasonsDocument = client.get("/v1/reasons", commit=commit)
-        return list(document["repositories"])
-    return []
+    document: ReasonsDocument = client.get("/v1/reasons", commit=commit)
+    return list(document["repositories"])
 
 
 def explain_commit(client: Client, name: str, error: UserError) -> CommitExplanation:

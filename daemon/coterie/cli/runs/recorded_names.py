@@ -23,7 +23,7 @@ RecordedNames = Mapping[str, Sequence[str]]
 
 def fetch_recorded_names(client: "Client") -> RecordedNames:
     """Ask the daemon, and update the saved copy. Raise UserError if the request fails."""
-    repositories = ((item["repository"], item.get("bound_names", [])) for item in client.repositories()["repositories"])
+    repositories = ((item["repository"], item["bound_names"]) for item in client.repositories()["repositories"])
     recorded = {name: bound_names for name, bound_names in repositories if any(map(os.path.isabs, bound_names))}
     if recorded != load_recorded_names():
         with suppress(OSError, UserError):  # a read-only home must not fail a command that needs no copy

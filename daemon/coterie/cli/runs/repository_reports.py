@@ -17,7 +17,7 @@ ROWS_INSPECTED: Final = 200
 def select_repository(client: Client, name: str) -> str:
     """Return the full name of the repository that ends with `name`, else of this clone, else of the only one."""
     page = client.run_rows(1, repository=name)
-    names: set[str] = {*page.get("repositories", ()), *(row.get("repository", "") for row in page["rows"])} - {""}
+    names: set[str] = {*page["repositories"], *(row["repository"] for row in page["rows"])} - {""}
     if name:
         names = {name.lower()} & names or {other for other in names if matches_tail(name, other)}
     elif len(names) > 1 and (clone := find_clone()):

@@ -83,9 +83,9 @@ def rerun(
         if pause:
             require_ignored_value_files(Path(), secret_file)
         secrets = read_value_options(secret, secret_file, (), ()).secrets
-        options = {**pause, **({"allow_untrusted": True} if allow_untrusted else {})}  # older daemons reject the key
-        selection = {"jobs": [part, *others]} if others else {"job": part}  # likewise, instead of rerunning fewer jobs
-        document = client.rerun(target["run"], {"failed": failed, **selection, "secrets": dict(secrets), **options})
+        selection = {"jobs": [part, *others]} if others else {"job": part}
+        options = {"failed": failed, "secrets": dict(secrets), "allow_untrusted": allow_untrusted}
+        document = client.rerun(target["run"], {**options, **selection, **pause})
         for warning in document.get("warnings", ()):
             print_message(f"warning: {warning}")
     if watching:

@@ -74,7 +74,7 @@ def _iter_coterie_runs(client: Client, clone: Clone | None, name: RunName) -> It
     for repository in repositories:
         for row in _iter_rows(client, repository, name):
             description = format_run_name(row)
-            if row.get("repository"):
+            if row["repository"]:
                 description += f" of {row['repository']}"
             yield Candidate(row["run"], description)
 
@@ -87,13 +87,13 @@ def _identify_repositories(client: Client, clone: Clone) -> set[str]:
     if added_names or clone.query("remote") == []:
         return names
     newest = client.run_rows(1, repository=submitted_name)["rows"]
-    if any(row.get("repository") == submitted_name for row in newest):
+    if any(row["repository"] == submitted_name for row in newest):
         return names
     return clone.identify(client.run_rows(PAGE_ROWS)["rows"])
 
 
 def _iter_rows(client: Client, repository: str, name: RunName) -> Iterator[RunRowDocument]:
-    """Yield the matching runs. Each is checked here too, because an older daemon ignores the filter `number`."""
+    """Yield the matching runs. The daemon's filters also accept partial names, and ignore the attempt."""
     before: str | None = ""
     while before is not None:
         page = client.run_rows(
@@ -105,7 +105,7 @@ def _iter_rows(client: Client, repository: str, name: RunName) -> Iterator[RunRo
             before=before,
         )
         for row in page["rows"]:
-            is_in_scope = repository in ("", row.get("repository"))
-            if is_in_scope and name.matches(row["workflow"], row.get("run_number", 0), row.get("run_attempt", 1)):
+            is_in_scope = repository in ("", row["repository"])
+            if is_in_scope and name.matches(row["workflow"], row["run_number"], row["run_attempt"]):
                 yield row
         before = page["next"]

@@ -54,7 +54,6 @@ from coterie.cli.runs.pages import open_run_page
 from coterie.cli.runs.targets import find_run, is_execution
 from coterie.cli.workflow.registrations import format_trigger
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute
 from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import (
     AnnotationDocument,
@@ -161,9 +160,7 @@ def fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
     """Return the summary of a run, or None for a local run."""
     if get_local_source(run):
         return None
-    with OptionalRoute():
-        return client.run_row(run["run"])
-    return None
+    return client.run_row(run["run"])
 
 
 def print_run(
@@ -181,14 +178,14 @@ def print_run(
     requester = names.get(run["submitter"], shorten_peer_id(run["submitter"]))
     if person := run.get("person"):
         requester = person["login"]
-    elif run.get("occasion") and row and "requested_by" in row:  # the submitter only relayed the event
+    elif run.get("occasion") and row:  # the submitter only relayed the event
         requester = flatten_line(row["requested_by"])
     submitter = " on this machine" if not run["submitter"] else f" by {requester}" if requester else ""
     event = format_trigger(run.get("occasion")) or run["event"]
     if run.get("rerun_of"):  # the requester did not cause the event
-        event += ", rollback" if row and row.get("is_rollback") else ", rerun"
+        event += ", rollback" if row and row["is_rollback"] else ", rerun"
     status = format_status(get_run_conclusion(run)) + format_finality(run)
-    name = name_run(run["workflow"], row.get("run_number") if row else None)
+    name = name_run(run["workflow"], row["run_number"] if row else None)
     print_text(wrap_to_terminal(f"{status}  {colorize(name, 'bold')}  {run['run']}", 2))
     details = f"{event}{submitter}, {format_age(run['submitted_at'])}{elapsed}"
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
@@ -233,7 +230,7 @@ def print_tests(lines: Sequence[str]) -> None:
 
 
 def has_superseded_attempts(job: JobDocument) -> bool:
-    return any(attempt["superseded"] for attempt in job.get("attempts", ()))  # older daemons report no attempts
+    return any(attempt["superseded"] for attempt in job.get("attempts", ()))
 
 
 def format_attempts(job: JobDocument, names: Mapping[str, str]) -> Iterator[str]:
@@ -317,8 +314,8 @@ def print_steps(run: RunDocument, jobs: Sequence[JobStepsDocument], everything: 
 
 def _format_usage(job: JobStepsDocument) -> str:
     """Format a job's peak memory and CPU time as a suffix for its name. Return "" if they were not measured."""
-    peak_memory = max((step.get("peak_memory") or 0 for step in job["steps"]), default=0)
-    cpu_s = sum(step.get("cpu_s") or 0.0 for step in job["steps"])
+    peak_memory = max((step["peak_memory"] or 0 for step in job["steps"]), default=0)
+    cpu_s = sum(step["cpu_s"] or 0.0 for step in job["steps"])
     usage = f"peak memory {peak_memory / 2**20:,.0f} MiB, CPU time {format_duration(cpu_s)}"
     return f"  {colorize(usage, 'dim')}" if peak_memory else ""
 

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 NOT_FOUND = 5
 USAGE = 2
 MISSING_EXIT_CODES = (NOT_FOUND, DaemonNotRunning.exit_code)
-HTTP_NOT_FOUND = 404
 LAST = "last"
 SEARCH_LIMITS = (20, 1000)
 """The successive limits on the number of recent runs to search for a run that this machine submitted."""
@@ -95,12 +94,10 @@ def resolve_run_number(client: Client, name: str) -> str:
 
 def fetch_run_title(client: Client, run: RunDocument) -> str:
     """Return a name such as `CI #5 of github.com/acme/app`, with which a command says what it has changed."""
-    title = run["workflow"]
-    with OptionalRoute():
-        row = client.run_row(run["run"])
-        title = name_run(row["workflow"], row.get("run_number"))
-        if row.get("repository"):
-            title += f" of {row['repository']}"
+    row = client.run_row(run["run"])
+    title = name_run(row["workflow"], row["run_number"])
+    if row["repository"]:
+        title += f" of {row['repository']}"
     return flatten_line(title)
 
 
@@ -194,13 +191,6 @@ def find_jobs(run: RunDocument, name: str) -> list[str]:
     raise NotFound(f"the run has no job {name!r}", suggest_names(name, list(names)))
 
 
-def list_executions(client: Client, limit: int) -> list[ExecutionDocument]:
-    """Return the newest executions."""
-    with OptionalRoute():
-        return client.executions(limit)
-    return []
-
-
 def _find_last(client: Client) -> RunOrExecutionDocument:
     """Return the newest run or execution started from this machine, ignoring those of other members."""
     local_peer = client.status()["peer"]
@@ -208,7 +198,7 @@ def _find_last(client: Client) -> RunOrExecutionDocument:
         own_runs = [run for run in client.runs(limit)["runs"] if run["submitter"] == local_peer][:1]
         if own_runs:
             break
-    candidates: list[RunOrExecutionDocument] = [*own_runs, *list_executions(client, 1)]
+    candidates: list[RunOrExecutionDocument] = [*own_runs, *client.executions(1)]
     if not candidates:
         raise NotFound("no run has been started from this machine yet", "to see other machines' runs: coterie list")
     return max(candidates, key=get_creation_time)

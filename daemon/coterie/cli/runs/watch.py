@@ -63,16 +63,9 @@ from coterie.cli.runs.status import (
     print_tests,
     should_suggest_rerun,
 )
-from coterie.cli.runs.targets import (
-    find_run,
-    get_creation_time,
-    get_target_id,
-    is_execution,
-    list_executions,
-)
+from coterie.cli.runs.targets import find_run, get_creation_time, get_target_id, is_execution
 from coterie.client.calls.client import Client, DaemonNotRunning, StreamEnded
 from coterie.client.calls.client_executions import FINISHED_STATUSES
-from coterie.client.calls.connection import OptionalRoute
 from coterie.cluster.diagnosis.failures import list_failed_jobs
 from coterie.formats.documents import (
     AskDocument,
@@ -158,14 +151,14 @@ def _select_runs(
     try:
         daemon_runs: list[RunOrExecutionDocument] = [
             *client.runs(SEARCH_LIMIT)["runs"],
-            *list_executions(client, SEARCH_LIMIT),
+            *client.executions(SEARCH_LIMIT),
         ]
         running += [(client, document) for document in daemon_runs if _is_active(document)]
     except DaemonNotRunning:
         if not running:
             raise
     else:
-        if (clone := find_clone()) is not None and _can_filter_runs(client):
+        if (clone := find_clone()) is not None:
             head_runs = HeadRuns(client, clone)
             foreign = head_runs.list_foreign_runs()
             running = [item for item in running if get_target_id(item[1]) not in foreign]
@@ -176,12 +169,6 @@ def _select_runs(
                     yield client, client.run(row["run"])
                 return
     yield _choose_active_run(running, as_json)
-
-
-def _can_filter_runs(client: Client) -> bool:
-    with OptionalRoute():
-        return "repositories" in client.run_rows(1)
-    return False
 
 
 def _choose_active_run(

@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie.cli.render.output import colorize, print_message
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import RequestRejected, quote_segment
+from coterie.client.calls.connection import quote_segment
 from coterie.formats.documents import CopiesDocument
 
 STALL_S_MAX: Final = 10.0
@@ -20,12 +20,7 @@ def wait_for_copy(client: Client, run: str) -> bool:
     """Return True once another member has the run's files. If none is receiving them, say so, and return False."""
     sent_bytes, progress_at, report_at = 0, monotonic(), 0.0
     while True:
-        try:
-            copies: CopiesDocument = client.get(f"/v1/workflows/{quote_segment(run)}/copies")  # waits up to a second
-        except RequestRejected as error:
-            if error.code != "bad-request":
-                raise
-            return False  # an older daemon lacks the route
+        copies: CopiesDocument = client.get(f"/v1/workflows/{quote_segment(run)}/copies")  # waits up to a second
         if not copies["is_needed"]:
             return True
         if copies["sent_bytes"] > sent_bytes:

@@ -20,7 +20,7 @@ pause_for_option = click.option(
 
 
 def build_pause_field(is_debug: bool, pause_for: float | None) -> dict[str, int]:
-    """Return the request field for a debug run, which a duration implies. Older daemons would reject the field."""
+    """Return the request field for a debug run, which a duration implies."""
     if pause_for is None:
         return {"pause_s": DEFAULT_PAUSE_S} if is_debug else {}
     from coterie_protocols.names import PAUSE_S_MAX

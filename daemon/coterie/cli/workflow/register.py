@@ -91,7 +91,7 @@ def register(
     print_outcome(document["name"], f"registered {document['name']}")
     print_message(format_next_start(document))
     for repository in client.repositories()["repositories"]:
-        for problem in repository.get("problems", ()):
+        for problem in repository["problems"]:
             if problem.startswith(f"{document['name']} "):
                 print_message(f"warning: {problem}")
 

@@ -47,7 +47,7 @@ def _format_row(registration: "RegistrationDocument") -> list[str]:
         "; ".join(cron if zone == "UTC" else f"{cron} {zone}" for cron, zone in zones),
         ",".join(event for event in registration["events"] if event != "schedule"),
         shorten_run_id(registration["last_run"] or ""),
-        format_status(status) if (status := registration.get("last_conclusion") or registration["last_status"]) else "",
+        format_status(status) if (status := registration["last_conclusion"] or registration["last_status"]) else "",
         format_age(registration["last_at"]),
     ]
 

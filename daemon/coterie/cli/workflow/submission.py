@@ -107,15 +107,12 @@ def build_submission(
         "secrets": dict(values.secrets),
         "variables": dict(values.variables),
         "files": called,
-        **({"repositories": repositories} if repositories else {}),
+        "repositories": repositories,
     }
-    # Unused options are omitted, because the daemon of an older release would reject them.
     matrix_values = parse_matrix_values(matrix)
     check_matrix(matrix_values, workflow.plan.jobs)
-    selection = {"jobs": list(jobs), "matrix": matrix_values, "env": read_environment(env, env_file)}
-    request |= {name: value for name, value in selection.items() if value}
+    request |= {"jobs": list(jobs), "matrix": matrix_values, "env": read_environment(env, env_file), **pause}
     request |= {} if skip_other_platforms is None else {"skip_other_platforms": skip_other_platforms}
-    request |= pause
     is_locked = has_action_lock(root) and uses_actions((workflow.text,))
     if (is_locked or needs_source(workflow.plan, called.values())) and not no_source:
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)

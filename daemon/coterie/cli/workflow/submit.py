@@ -224,7 +224,7 @@ def _warn_rejections(client: Client, run: RunDocument) -> None:
 
 def _warn_isolation(client: Client, name: str) -> None:
     """Warn about isolation problems on this machine. Executions have no jobs and are not affected."""
-    isolation = None if is_execution_name(name) else client.health().get("isolation")
+    isolation = None if is_execution_name(name) else client.health()["isolation"]
     if isolation and isolation["problem"]:
         print_message(f"{colorize('warning:', 'yellow', sys.stderr)} {isolation['problem']}")
         print_message(f"{colorize('fix:', 'cyan', sys.stderr)} {isolation['remedy']}")

@@ -82,7 +82,7 @@ def trigger(
 
 def _raise_if_nothing_could_start(outcomes: Sequence[OutcomeDocument]) -> None:
     """Raise the error with the highest exit code, unless a run started: repeating the command would start it again."""
-    errors = {outcome["workflow"]: error for outcome in outcomes if (error := outcome.get("error"))}
+    errors = {outcome["workflow"]: error for outcome in outcomes if (error := outcome["error"])}
     if not errors or any(outcome["run"] for outcome in outcomes):
         return
     cause = max(errors.values(), key=lambda error: error["exit_code"])

@@ -145,7 +145,7 @@ class Client(ExecutionCalls, TaskCalls):
         with tar.open("rb") as file:
             while leaf := file.read(LEAF_BYTES):
                 hasher.update(leaf)
-        with OptionalRoute():  # the response is 404 for an unknown tree too
+        with OptionalRoute():  # the tree is unknown
             stored: BlobDocument = self.post("/v1/sources/find", timeout_s=UPLOAD_TIMEOUT_S, cid=hasher.cid())
             return {"stored_source": stored["cid"]}
         return {"source": self.upload(tar)}
@@ -193,9 +193,13 @@ class Client(ExecutionCalls, TaskCalls):
         By default, the value is shared if it already is, or if its repository was added. A secret for a pattern, such
         as `github.com/acme/*`, applies only to private repositories unless it is `public`.
         """
-        scope = {"repository": repository} if repository else {}
-        sharing = {} if shared is None else {"shared": shared}  # older daemons reject the key
-        body = {"environment": environment, "value": value, **scope, **sharing, **({"public": True} if public else {})}
+        body = {
+            "environment": environment,
+            "value": value,
+            "repository": repository,
+            "shared": shared,
+            "public": public,
+        }
         return self.put(f"/v1/{kind}s/{quote_segment(name)}", body)
 
     def share_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValueDocument:
@@ -247,8 +251,11 @@ class Client(ExecutionCalls, TaskCalls):
 def find_client(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> Client:
     """Return a client for the first applicable socket: `explicit`, COTERIE_SOCKET, or the default sockets.
 
-    The default sockets are those of the user's daemon and of the system service.
+    The default sockets are those of the user's daemon and of the system service. The client's requests raise
+    DaemonTooOld if it cannot work with the daemon's release.
     """
     tried = list_client_sockets(explicit, environ)
     path = next((path for path in tried if may_exist(path)), tried[0])
-    return Client(path, tried)
+    client = Client(path, tried)
+    client.checks_release = not client.is_job_socket  # a job cannot ask for the version
+    return client

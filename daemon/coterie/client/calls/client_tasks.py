@@ -57,7 +57,6 @@ class TaskCalls(Connection):
 
 
 def _build_worker_path(name: str, action: str, attempt: int | None) -> str:
-    """Return the path of a worker's call. The attempt is in the query, because older daemons reject unknown keys."""
     return add_query(f"{_build_path(name)}/{action}", {"attempt": attempt})
 
 

@@ -39,6 +39,11 @@ TIMEOUT_S_MIN = 0.001  # 0 would make the socket non-blocking
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 CHUNK_BYTES = 64 * 1024
 SIZE_HEADER = "coterie-blob-bytes"
+OLDEST_DAEMON = (0, 7)
+"""The oldest release whose responses a client can read."""
+RESTART_HINT = "restart it with this release: `coterie down` and `coterie up -d`, or `coterie service install`"
+_ROUTES_OF_ANY_RELEASE = frozenset({"/v1/stop", "/v1/members/drain"})
+"""The requests with which an upgrade replaces a daemon, however old it is."""
 _JSON_HEADERS = {"Content-Type": "application/json"}
 _RUN_AS_OWNER_HINT = "run the command as the daemon's user or as root"
 
@@ -48,6 +53,13 @@ class DaemonNotRunning(UserError):
 
     code = "no-daemon"
     exit_code = 69
+
+
+class DaemonTooOld(UserError):
+    """The daemon runs a release that lacks what the client needs."""
+
+    def __init__(self, problem: str, remote: object = None) -> None:
+        super().__init__(problem, "upgrade it: coterie peer upgrade HOST" if remote else RESTART_HINT)
 
 
 def build_no_job_access_error() -> DaemonNotRunning:
@@ -71,7 +83,7 @@ class RequestRejected(UserError):
 
 
 class OptionalRoute:
-    """Ends a block quietly if the daemon responds with 404, as an older release does for a route that it lacks."""
+    """Ends a block quietly if the daemon responds with 404: it lacks the object, or the feature that has the route."""
 
     def __enter__(self) -> None:
         pass
@@ -124,6 +136,8 @@ class Connection:
         self._tried = tried or (path,)
         self.is_job_socket = os.fspath(path) == os.environ.get(JOB_SOCKET_VARIABLE)
         """Whether this process is a job step, which may only submit worker tasks and read those of its run."""
+        self.checks_release = False
+        """Whether the next request must first make sure that the daemon is not older than OLDEST_DAEMON."""
         token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
         self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
 
@@ -221,6 +235,21 @@ class Connection:
         with self._request("GET", target, timeout_s=timeout_s) as response:
             yield from iter_chunks(response)
 
+    def _check_release(self, timeout_s: float) -> None:
+        """Raise DaemonTooOld before a request that the daemon could misread, or answer with missing fields."""
+        try:
+            # Before 0.8.0, only the status has the version. It is slower, and unavailable until admission.
+            version = self._fetch_version("/v1/health", timeout_s) or self._fetch_version("/v1/status", timeout_s)
+        except RequestRejected:
+            return  # the caller's own request reports the reason
+        if tuple(map(int, version.split(".")[:2])) < OLDEST_DAEMON:
+            raise DaemonTooOld(f"the daemon runs release {version}, which is too old for this client", self.remote)
+        self.checks_release = False
+
+    def _fetch_version(self, route: str, timeout_s: float) -> str:
+        with self._send("GET", route, None, None, timeout_s) as response:
+            return str(_read_document(response).get("version", ""))
+
     def _build_unreachable_error(self, error: OSError) -> DaemonNotRunning:
         if self.is_job_socket:
             return build_no_job_access_error()
@@ -293,6 +322,15 @@ class Connection:
                 "job steps may only submit worker tasks and read the tasks of their own run",
                 "run the command outside a job",
             )
+        if self.checks_release and target.partition("?")[0] not in _ROUTES_OF_ANY_RELEASE:
+            self._check_release(timeout_s)
+        with self._send(method, target, body, headers, timeout_s) as response:
+            yield response
+
+    @contextmanager
+    def _send(
+        self, method: str, target: str, body: Any, headers: Mapping[str, str] | None, timeout_s: float
+    ) -> Generator[_Response]:
         with closing(_UnixConnection(self._locate_socket(), timeout_s)) as connection:
             try:
                 connection.connect()

@@ -1,4 +1,4 @@
-"""Creates invitations: a signed certificate, and the tokens that deliver it to the joining peer."""
+"""Creates invitations: a signed certificate, and the token that delivers it to the joining peer."""
 
 import secrets
 from collections.abc import Iterable, Sequence
@@ -10,11 +10,7 @@ from coterie.node.network.addresses import CIRCUIT, extract_relay_id, is_on_web_
 from coterie.node.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.genesis_and_join import (
-    ADDRESSES_MAX,
-    LongToken,
     issue_certificate,
-    token_from_text_untrusted,
-    token_to_text,
 )
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.errors import BadMessage, UserError
@@ -54,9 +50,9 @@ def make_invitation(
 ) -> InviteView:
     """Create an invitation signed with the admin's `key`. `invitee` is the name of the machine that it is for.
 
-    The short token has the first `required` contacts, and further ones if they fit.
+    The token has the first `required` contacts, and further ones if they fit.
 
-    Raise UserError if the resulting tokens cannot be parsed, for example because they are too long.
+    Raise UserError if the resulting token cannot be parsed, for example because it is too long.
     """
     secret = secrets.token_bytes(SECRET_BYTES)
     expires_ms = -(-terms.expires_ms // 1000) * 1000  # Round up: short tokens store whole seconds.
@@ -71,20 +67,17 @@ def make_invitation(
     )
     lineage = replica.coterie.get_issuer_lineage()
     entry = IssuerEntry(lineage[-1].cid, lineage[-1].header.lamport)
-    local_addresses = tuple(contact.address for contact in contacts if contact.peer == replica.me)[:ADDRESSES_MAX]
     name, group_secret = replica.coterie.name, replica.coterie.group_secret
     short_invitation = shorten_invitation(
         Invitation(certificate, secret, entry, name, tuple(contacts), invitee, group_secret), required
     )
     token = invitation_to_text(short_invitation)
-    long_token = token_to_text(LongToken(lineage, certificate, derive_invite_key(secret).seed, local_addresses))
     try:
         invitation_from_text_untrusted(token)
-        token_from_text_untrusted(long_token)
     except BadMessage as error:
         raise UserError(f"the invitation would be invalid: {error}", "use fewer or shorter labels") from None
     labels, expires_at = certificate.offered_labels, format_rfc3339(expires_ms)
-    return InviteView(token, terms.roles, labels, terms.uses, expires_at, long_token, certificate.is_for_server)
+    return InviteView(token, terms.roles, labels, terms.uses, expires_at, token, certificate.is_for_server)
 
 
 def check_temporary_invitation(replica: ReplicaQueries, roles: Iterable[str]) -> None:

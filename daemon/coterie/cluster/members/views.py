@@ -96,7 +96,7 @@ class MembersView:
 
 @dataclass(frozen=True, slots=True)
 class InviteView:
-    """An invitation token and its permissions. `long_token` is the same invitation in the format of release 0.1.0."""
+    """An invitation token and its permissions. `long_token` equals `token`."""
 
     token: str
     roles: tuple[str, ...]

@@ -41,20 +41,13 @@ NO_VALUES: Final[ValuesByEnvironment] = {}
 
 
 def to_document(kind: ValueKind, stored: Mapping[str, ValuesByEnvironment]) -> Mapping[str, object]:
-    """Return the file's JSON document.
-
-    Format 2 is used only if there are repository-scoped values. A release that supports only format 1 would lose those
-    values, so the higher version makes it reject the file. Otherwise format 1 is used, so that older releases can still
-    read the file.
-    """
+    """Return the file's JSON document."""
     repository_scoped = {
         repository: _serialize_environments(environments)
         for repository, environments in stored.items()
         if repository != ALL_REPOSITORIES
     }
     values = _serialize_environments(stored.get(ALL_REPOSITORIES, NO_VALUES))
-    if not repository_scoped:
-        return {"format": f"coterie.{kind}s/1", "values": values}
     return {"format": f"coterie.{kind}s/2", "values": values, "repositories": repository_scoped}
 
 

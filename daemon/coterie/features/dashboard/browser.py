@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from coterie.cli.render.output import print_json, print_message, print_text
-from coterie.cli.runs.targets import HTTP_NOT_FOUND
-from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
@@ -58,17 +56,7 @@ def _wait_for_sign_in(client: "Client", url: str) -> bool:
 
 
 def request_sign_in_url(client: "Client") -> "DashboardDocument":
-    """Request a sign-in URL. Raise UserError if the daemon is too old to have a dashboard."""
-    from coterie.client.calls.client import RequestRejected
-
-    try:
-        document: DashboardDocument = client.post("/v1/dashboard")
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        raise UserError(
-            "the running daemon is too old to have a dashboard", "restart it: coterie stop, then coterie start"
-        ) from None
+    document: DashboardDocument = client.post("/v1/dashboard")
     return document
 
 

@@ -3,12 +3,12 @@
 Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
 """
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Literal, TypedDict
 
 
 class ExecLimitsDocument(TypedDict):
     blob_bytes_max: int
-    keep_days: NotRequired[float | None]
+    keep_days: float | None
     schema: Literal["coterie.exec-limits/1"]
 
 
@@ -17,8 +17,8 @@ class ExecRunDocument(TypedDict):
     first_run: str
     schedule: str
     is_own: bool
-    owner: NotRequired[str]
-    is_superseded: NotRequired[bool]
+    owner: str
+    is_superseded: bool
     schema: Literal["coterie.exec-run/1"]
 
 
@@ -36,5 +36,5 @@ class LiveOutputDocument(TypedDict):
 
 class InputCopiesDocument(TypedDict):
     is_copied: bool
-    need: NotRequired[str]
+    need: str
     schema: Literal["coterie.input-copies/1"]

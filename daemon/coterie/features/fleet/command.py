@@ -59,4 +59,6 @@ def _find_daemon(socket: Path | None) -> "Client | None":
     from coterie.features.fleet.session import find_daemon
 
     is_explicit = bool(socket or click.get_current_context().find_root().params.get("socket"))
-    return find_daemon(get_client(socket), is_explicit=is_explicit)
+    client = get_client(socket)
+    client.checks_release = False  # the daemon may be among those to upgrade
+    return find_daemon(client, is_explicit=is_explicit)

@@ -3,7 +3,7 @@
 Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
 """
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Literal, TypedDict
 
 
 class MigratedWorkflowDocument(TypedDict):
@@ -12,14 +12,14 @@ class MigratedWorkflowDocument(TypedDict):
     mode: Literal["run", "moved", "shadow", "off"]
     on_forge: Literal["active", "disabled", "unknown"]
     obstacles: list[str]
-    remedies: NotRequired[list[str]]
-    warnings: NotRequired[list[str]]
+    remedies: list[str]
+    warnings: list[str]
 
 
 class MissingSecretDocument(TypedDict):
     name: str
     environment: str
-    is_override: NotRequired[bool]
+    is_override: bool
 
 
 class RequiredCheckDocument(TypedDict):

@@ -3,7 +3,7 @@
 Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
 """
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Literal, TypedDict
 
 
 class TargetDocument(TypedDict):
@@ -25,7 +25,7 @@ class PingDocument(TypedDict):
 
 class NotificationsDocument(TypedDict):
     targets: list[TargetDocument]
-    pings: NotRequired[list[PingDocument]]
+    pings: list[PingDocument]
     schema: Literal["coterie.notifications/1"]
 
 

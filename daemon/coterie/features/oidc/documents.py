@@ -3,7 +3,7 @@
 Do not edit: `make generate` writes this file from the views that the routes return, which describe the fields.
 """
 
-from typing import Literal, NotRequired, TypedDict
+from typing import Literal, TypedDict
 
 
 class SigningKeyDocument(TypedDict):
@@ -19,5 +19,5 @@ class OidcDocument(TypedDict):
     subjects: dict[str, str]
     files: dict[str, str]
     problem: str
-    warnings: NotRequired[list[str]]
+    warnings: list[str]
     schema: Literal["coterie.oidc/1"]

@@ -100,15 +100,6 @@ def test_without_a_display_no_browser_is_opened(monkeypatch: pytest.MonkeyPatch)
     assert not has_display()
 
 
-def test_older_daemon_has_no_dashboard(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path), capsys, monkeypatch) as cli:
-        result = cli("dashboard")
-    assert "the running daemon is too old" in result.err
-    assert "restart it" in result.err
-
-
 def test_prints_the_url_if_no_browser_opens(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,7 +29,7 @@ from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTe
 
 SCHEMA: Final = "coterie.local-run/1"
 _STEP_KEYS: Final = ("path", "stage", "title", "outcome", "conclusion", "seconds", "reason", "annotations", "summary")
-"""The keys of a step's record. Earlier releases reject any others."""
+"""The keys of a step's record. Its other fields are stored next to the job's record."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +190,7 @@ class SavedRun:
         }
 
     def _describe_definition(self, job: str) -> dict[str, Any]:
-        """Return the keys to add next to a job's record. Earlier releases reject unknown keys inside the record."""
+        """Return the keys to add next to a job's record."""
         return {"defined": job, **asdict(self.definitions[job])} if job in self.definitions else {}
 
     def _append(self, line: Mapping[str, Any]) -> None:
@@ -250,7 +250,7 @@ def _encode_job(job: SavedJob) -> dict[str, Any]:
         for step in job.steps
     ]
     record = asdict(replace(job, steps=[], tests=None))
-    del record["tests"]  # earlier releases reject unknown keys
+    del record["tests"]  # they are stored next to the record
     return {**record, "steps": steps}
 
 
