@@ -83,10 +83,10 @@ def test_the_manual_is_short():
     assert sum(len(page.read_text().split()) for page in pages) <= WORDS_MAX
 
 
-def test_only_the_page_about_upgrading_names_releases():
+def test_only_the_changelog_names_unsupported_releases():
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     naming = [page.name for page in pages if re.search(r"(?<![\d.])0\.[1-6]\.0\b", page.read_text())]
-    assert naming == ["upgrading.md"]
+    assert naming == ["changelog.md"]
 
 
 def test_the_readme_moves_a_repository_in_five_commands_and_says_that_github_is_untested():

@@ -23,6 +23,7 @@ from coterie.cluster.runs.steps import strip_summaries
 from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.status_views import ClockView, IsolationView, StatusView, VerifyView
+from coterie.cluster.tasks.views import TasksView
 from coterie.cluster.triggers.polling_views import ReasonsView
 from coterie.cluster.triggers.views import RegistrationsView, RepositoriesView, TriggerServices
 from coterie.cluster.views import ArtifactView, CopiesView, JobStepsView, JobView, RunView
@@ -401,6 +402,10 @@ def add_empty_lists(routes: Routes) -> None:
     @routes.get("/v1/repositories")
     async def list_repositories() -> RepositoriesView:
         return RepositoriesView(())
+
+    @routes.get("/v1/tasks")
+    async def list_tasks() -> TasksView:
+        return TasksView(())
 
     @routes.get("/v1/reasons")
     async def list_reasons() -> ReasonsView:

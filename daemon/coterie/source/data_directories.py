@@ -49,7 +49,7 @@ class DataDirectories:
                 raise UserError(
                     f"Git tracks {self._root / directory}, which is a daemon's data directory and contains its key",
                     "remove it with `git rm -r --cached`, and commit; if it was ever committed, replace the key as "
-                    "docs/operation/upgrading.md describes",
+                    "docs/changelog.md describes for 0.6.0",
                 )
 
     def _is_data_dir(self, directory: str) -> bool:

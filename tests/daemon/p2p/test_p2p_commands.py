@@ -5,10 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.p2p import P2PTask, P2PWorkflowCoordinator, P2PWorkflowScheduler
+from coterie.p2p import P2PWorkflowCoordinator
 from support.cli_runner import Cli, run_command
-from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view, serve_fake_daemon
-from support.fake_triggers import FakeTriggers
 
 FILE = "name: Scrape\non: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n"
 
@@ -128,15 +126,3 @@ def test_assigned_workflows_are_ordered_by_priority(local_cli: Cli) -> None:
     expected = [critical, first, second, normal]
     assert local_cli("p2p", "workflow", "assign").lines == expected
     assert [workflow.workflow_id for workflow in P2PWorkflowCoordinator("cli-peer").get_my_workflows()] == expected
-
-
-def test_a_daemon_of_an_earlier_version_runs_workflows_too(tmp_path: Path) -> None:
-    """Such a daemon has no worker tasks, so the scheduler stores them locally."""
-    daemon = FakeDaemon()
-    daemon.run_views = {RUN: make_run_view(RUN, "success", (make_job_view("build", "success"),))}
-    with serve_fake_daemon(daemon, tmp_path, FakeTriggers()) as socket:
-        coordinator = P2PWorkflowCoordinator("me", tmp_path / "state", socket=socket)
-        assert [workflow["workflow_id"] for workflow in coordinator.list_workflows()] == [RUN]
-        scheduler = P2PWorkflowScheduler("me", socket=socket)
-        assert scheduler.submit_task(P2PTask("a"))
-        assert scheduler.get_next_task() == P2PTask("a", created_at=scheduler.assigned_tasks["a"].created_at)

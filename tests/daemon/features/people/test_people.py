@@ -484,8 +484,6 @@ async def test_lists_count_called_jobs_once_and_deployments_have_names(world: Wo
     view, overview = await node.wait_for_status(world.list_runs()[-1].run, "success"), OverviewService(node.service)
     row = to_jsonable_python(await overview.get_row(view.run))
     assert (describe_row(row).done, row["jobs"]) == ("1 job", {"success": 2})
-    del row["shown_jobs"]  # as from an older daemon
-    assert describe_row(row).done == "2 jobs"
     [environment] = (await overview.list_deployments(row["repository"])).environments
     assert (environment.current.job, environment.current.job_name) == ("call / a", "call / Ship it")
 
