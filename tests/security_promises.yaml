@@ -462,9 +462,9 @@
       tests:
         - test_a_debug_run_is_a_trial_run_whose_results_are_never_reused
     - promise: >-
-        Machines whose release lacks debug runs take no jobs of one, and no debug run starts while there are any.
+        A debug run is never recorded as a rerun, and cannot be at-most-once.
       tests:
-        - test_older_members_neither_run_nor_report_a_debug_run
+        - test_a_debug_run_is_marked_and_is_no_rerun
     - promise: >-
         Agents cannot reach a paused job under `--read-only`, and secrets are masked in the output that they get.
       tests:
@@ -599,9 +599,9 @@
         - test_a_members_word_counts_only_while_it_may_vouch
         - test_all_members_ignore_a_voucher_that_has_lost_its_role
     - promise: >-
-        No machine acts for a person while another has an older release.
+        No machine acts for a person without the role for it.
       tests:
-        - test_nothing_is_written_for_a_person_without_the_role_or_with_older_members
+        - test_nothing_is_written_for_a_person_without_the_role
     - promise: >-
         Only people with write access can rerun, cancel and dispatch, and only for commits that a poller fetched.
       tests:

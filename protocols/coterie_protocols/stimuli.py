@@ -150,7 +150,7 @@ class TransitionsObserved:
     transitions: tuple[Transition, ...]
     runs: tuple[Submit, ...] = ()
     note: Note | None = None
-    """The changed cursors, for members with an older release that join later."""
+    """The changed cursors, as notes."""
     inline_plan: bytes = b""
 
 

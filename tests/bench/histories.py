@@ -11,6 +11,7 @@ from coterie_protocols.clock.ops import Claim, Done, Op, RunId, Submit, TaskSpec
 from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
+from coterie_protocols.sync.messages import VERSION
 
 AUTHORS: Final = 10
 RUNS_AT_ONCE: Final = 12
@@ -42,7 +43,9 @@ class History:
 def make_history(count: int, seed: int = 1) -> History:
     """Generate `count` events after the membership entries, parents first. The result is deterministic."""
     founder = _key(1)
-    writer = _EventWriter(Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS)])
+    writer = _EventWriter(
+        Random(seed), founder, [create_genesis(founder, "bench", bytes(16), START_MS, version=VERSION)]
+    )
     joiner = writer.admit(AUTHORS + 1)
     workers = [writer.admit(number) for number in range(2, AUTHORS + 1)] + [founder]
     entries = [*writer.events]
@@ -136,7 +139,13 @@ class _EventWriter:
         """Admit a new member and return its key."""
         key = _key(number)
         join = build_join_op(
-            self._invite, self._certificate, joining_peer=key.peer_id, name=f"peer-{number}", labels=(), slots=2
+            self._invite,
+            self._certificate,
+            joining_peer=key.peer_id,
+            name=f"peer-{number}",
+            labels=(),
+            slots=2,
+            version=VERSION,
         )
         self._keys[key.peer_id] = key
         self._add(create_entry(key, self._coterie, self.events[0].header, join, START_MS))

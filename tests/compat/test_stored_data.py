@@ -7,7 +7,7 @@ import sqlite3
 import subprocess
 import sys
 import tarfile
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -31,7 +31,9 @@ FIFTH_FORMAT = [path for path in FOURTH_FORMAT if path.name != "data-3e4402d.tgz
 """Data from 0.5.0 and later, which adds servers, shared settings, the values of patterns, and images."""
 SIXTH_FORMAT = [path for path in FIFTH_FORMAT if path.name != "data-e10bac1.tgz"]
 """Data from 0.6.0 and later, which adds commands, distributed maps and named states."""
-LAST_RELEASE = Path(__file__).with_name("data-ea651a0.tgz")
+SEVENTH_FORMAT = [path for path in SIXTH_FORMAT if path.name != "data-ea651a0.tgz"]
+"""Data from 0.7.0 and later, which adds lists with large results, records, changes and schedules."""
+LAST_RELEASE = Path(__file__).with_name("data-6c74a5a.tgz")
 ORIGINAL_DIR = "/tmp/coterie-compat"
 KEY_SET = ".well-known/jwks.json"
 OFFLINE_SETTINGS = {
@@ -67,14 +69,26 @@ def open_coterie(tmp_path_factory):
     @cache
     def start(release):
         directory = unpack(release, tmp_path_factory.mktemp("stored"))
-        a, b = (DaemonProcess(directory / name, settings=OFFLINE_SETTINGS) for name in "ab")
-        stack.enter_context(kill_on_exit(a, b))
-        for daemon in (a.start(), b.start()):
-            daemon.wait_until_ready()
-        return Coterie(directory, a, b)
+        return stack.enter_context(run_daemons(directory))
 
     with ExitStack() as stack:
         yield start
+
+
+@contextmanager
+def run_daemons(directory, **settings):
+    """Start both daemons, and wait until they have met. Until then, each takes the other for the stored release."""
+    a = DaemonProcess(directory / "a", settings=OFFLINE_SETTINGS | settings)
+    with kill_on_exit(a):
+        addresses = a.start().wait_until_ready()["addresses"]
+        b = DaemonProcess(
+            directory / "b", options=("--name", "bob"), settings=OFFLINE_SETTINGS | settings | {"bootstrap": addresses}
+        )
+        with kill_on_exit(b):
+            b.start().wait_until_ready()
+            for daemon in (a, b):
+                until(daemon.client.status, lambda status: status["connected"] and not status["to_upgrade"], 30)
+            yield Coterie(directory, a, b)
 
 
 def unpack(release, directory):
@@ -217,9 +231,7 @@ def test_servers_shared_settings_patterns_and_images_are_preserved(release, open
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="the stored image is for x64")
 @releases(FIFTH_FORMAT)
 def test_stored_image_runs_a_job(release, tmp_path):
-    stored = unpack(release, tmp_path)
-    with kill_on_exit(a := DaemonProcess(stored / "a", settings={**OFFLINE_SETTINGS, "isolation": "bwrap"})):
-        a.start().wait_until_ready()
+    with run_daemons(unpack(release, tmp_path), isolation="bwrap") as (stored, a, _):
         run = a.submit(stored / "src/pictured.yml")
         assert a.wait_until_finished(run, 120)["status"] == "success"
         assert output_contains(a, "the tiny one", "workflow", "logs", run)
@@ -249,6 +261,34 @@ def test_scheduled_command_continues_its_named_state(release, open_coterie):
     stored, a, _ = open_coterie(release)
     query(a, "trigger workflow_dispatch -w tally")
     assert resume_command(stored, a, "tally") == "night 2\n"
+
+
+@releases(SEVENTH_FORMAT)
+def test_large_results_records_and_changes_of_lists_are_preserved(release, open_coterie):
+    stored, a, _ = open_coterie(release)
+    lists = stored / "lists"
+    run_in(lists, a, "output", (stored / "large.id").read_text().strip(), "--output", "copies/")
+    assert (lists / "copies/large.txt").read_bytes() == (lists / "in/large.txt").read_bytes()
+
+    (lists / "in/4.txt").write_text("file 4\n")
+    options = ("--each-file", "in/*.txt", "--done", "files.done", "--output", "out/")
+    command = ("sh", "-c", 'cp "$1" out/; head -n 1 "$1"', "sh", "{}")
+    assert run_in(lists, a, "exec", *options, "--", *command) == "file 4\n"
+
+    run_in(lists, a, "output", (stored / "branch.id").read_text().strip(), "--branch", "again")
+    env = make_isolated_env(stored / "home")
+    assert subprocess.check_output(["git", "show", "again/2:note"], cwd=lists, env=env) == b"edit 2\n"
+
+
+@pytest.mark.parametrize("release", SEVENTH_FORMAT, ids=format_release_id)
+def test_scheduled_lists_keep_their_records_and_files(release, open_coterie):
+    stored, a, _ = open_coterie(release)
+    query(a, "trigger -w nightly")
+    pages = run_in(stored / "lists", a, "output", "nightly", "--follow").splitlines()
+    assert [page for page in pages if page not in ("page 0", "page 1", "page 2")] == ["page 9"]
+
+    query(a, "trigger -w files")
+    assert run_in(stored / "lists", a, "output", "files", "--follow") == "file 1\nfile 2\n"
 
 
 @releases(FIRST_FORMAT)  # later releases already have a retention policy
@@ -283,11 +323,14 @@ def test_local_run_can_be_resumed(release, tmp_path):
 
 def resume_command(stored, daemon, *arguments):
     """Run `exec --resume` in the directory of the stored commands, and return its output."""
-    command = [sys.executable, "-m", "coterie.cli", "--socket", daemon.socket, "exec", "--resume", *arguments]
-    env = make_isolated_env(stored / "home")
-    result = subprocess.run(
-        command, cwd=stored / "batch", env=env, capture_output=True, text=True, timeout=120, check=False
-    )
+    return run_in(stored / "batch", daemon, "exec", "--resume", *arguments)
+
+
+def run_in(directory, daemon, *arguments):
+    """Run a command in one of the stored directories, and return its output."""
+    command = [sys.executable, "-m", "coterie.cli", "--socket", daemon.socket, *arguments]
+    env = make_isolated_env(directory.parent / "home")
+    result = subprocess.run(command, cwd=directory, env=env, capture_output=True, text=True, timeout=120, check=False)
     assert result.returncode == 0, result.stderr
     return result.stdout
 

@@ -199,7 +199,7 @@ def test_three_hosts_join_although_the_command_is_interrupted_at_each_step(offic
 def install_release(office: Office, directory: Path) -> Path:
     source = office.top / "source"
     source.mkdir()
-    archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMITS["0.6.0"]])
+    archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMITS["0.7.0"]])
     subprocess.run(["tar", "-xC", source], input=archive, check=True)
     [wheel] = WheelBuilder(str(source)).build(directory=str(source), versions=["standard"])
     subprocess.run([HOST_PYTHON, "-m", "venv", "--without-pip", directory], check=True)
@@ -219,19 +219,17 @@ def test_three_hosts_are_upgraded_from_the_last_release_while_a_list_runs(office
 
     (hosts["b"].home / ".bashrc").write_text("unset PIP_FIND_LINKS\n")
     assert "c  not upgraded" in office.run("coterie peer upgrade a b c", 1)
-    assert [member["version"] for member in office.list_members("--socket ssh://b").values()].count("0.6") == 2
-    assert "b and c" in office.run("coterie invite --temporary --socket ssh://a", 2)
+    assert [member["version"] for member in office.list_members("--socket ssh://b").values()].count("0.7") == 2
     assert "b and c" in office.run(f"ssh a {ON_HOST} doctor", None)
     (hosts["b"].home / ".bashrc").write_text("")
 
     script = "seq 240 | coterie exec --socket ssh://a --each - -- sh -c 'sleep 1; echo $0' {}"
     with office.start(script, stderr=subprocess.PIPE) as listing:
         assert listing.stdout.readline() == "1\n"
-        assert office.run("coterie peer upgrade a b c").count("upgraded from 0.6.0") == 2
+        assert office.run("coterie peer upgrade a b c").count("upgraded from 0.7.0") == 2
         assert listing.poll() is None
         output, errors = listing.stdout.read(), listing.stderr.read()
     assert output.split() == list(map(str, range(2, 241))), errors
-    assert "not helping: b: it has a release before 0.7.0" in errors
     members = office.list_members("--socket ssh://a")
-    assert {member["version"] for member in members.values()} == {"0.7"}
+    assert {member["version"] for member in members.values()} == {"0.8"}
     assert "kept" in members["a"]["labels"]

@@ -1,4 +1,4 @@
-"""Tests that no push is lost or repeated while three real members are upgraded from a release, one by one."""
+"""Tests that no push is lost or repeated while three real members are upgraded from release 0.7.0, one by one."""
 
 import subprocess
 import threading
@@ -9,8 +9,8 @@ from typing import Final
 
 import pytest
 
-from bench.installations import RELEASE_COMMITS, install_versions
-from coterie.cluster.diagnosis.rule_support import name_release
+from bench.installations import install_versions
+from coterie_protocols.scheduling.versions import name_release
 from coterie_protocols.sync.messages import VERSION
 from namespaces.chaos_cluster import RECOVERY_S_MAX, ChaosCluster, Node
 from namespaces.lab import Lab, require_lab
@@ -86,11 +86,10 @@ class RollingUpgrade(PushChaosTest):
 @pytest.mark.daemons
 @pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
-@pytest.mark.parametrize("release", RELEASE_COMMITS)
-def test_a_rolling_upgrade_loses_and_repeats_no_push(release: str, tmp_path: Path) -> None:
+def test_a_rolling_upgrade_loses_and_repeats_no_push(tmp_path: Path) -> None:
     require_lab()
     with Lab() as lab:
-        test = RollingUpgrade(lab, tmp_path, 0, ReleasedCluster(lab, tmp_path, release))
+        test = RollingUpgrade(lab, tmp_path, 0, ReleasedCluster(lab, tmp_path, "0.7.0"))
         test.push_during(test.upgrade_in_turn, PUSH_INTERVAL_S)
     history, builds = test.history, test.count_builds()
     starts = Counter(execution.job for execution in history.executions)

@@ -32,6 +32,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.encoding import Cid, Value, blob_cid_from_digest, encode, encode_link
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
+from coterie_protocols.sync.messages import VERSION
 
 PLAN = blob_cid_from_digest(bytes(32))
 NEVER_MS = 2**50
@@ -133,20 +134,24 @@ def cancel(run: RunId, task: str = "") -> Cancel:
     return Cancel(run, "enough", task)
 
 
-def _make_legacy_genesis(founder: SigningKey) -> Event:
+def _make_legacy_genesis(founder: SigningKey, version: int) -> Event:
     """Build a genesis event without the `rules` op."""
-    ops = (Genesis("home", bytes(16)),)
+    ops = (Genesis("home", bytes(16), version=version),)
     return create_signed_event(founder, coterie=None, seq=1, prev=None, parents=(), lamport=1, time_ms=0, ops=ops)
 
 
 class EventBuilder:
     """A builder for the events of one coterie, stored in causal order. Authors are identified by their key numbers."""
 
-    def __init__(self, founder: int = 1, *, rules: bool = True, recovery: int | None = None) -> None:
+    def __init__(
+        self, founder: int = 1, *, rules: bool = True, recovery: int | None = None, version: int = VERSION
+    ) -> None:
         """Create a coterie. With `rules=False`, use the genesis format of the first release."""
         recovery_id = None if recovery is None else key(recovery).peer_id
-        genesis = create_genesis(key(founder), "home", bytes(16), 0, recovery_id)
-        self.genesis = genesis if rules else _make_legacy_genesis(key(founder))
+        genesis = create_genesis(key(founder), "home", bytes(16), 0, recovery_id, version)
+        self.version = version
+        """The protocol version in the next entries."""
+        self.genesis = genesis if rules else _make_legacy_genesis(key(founder), version)
         self.events = [self.genesis]
         self.last: dict[PeerId, Event] = {key(founder).peer_id: self.genesis}
         self.entries: dict[int, Event] = {founder: self.genesis}
@@ -229,6 +234,7 @@ class EventBuilder:
             name=f"peer {joiner}",
             labels=labels,
             slots=slots,
+            version=self.version,
         )
         self.last.pop(key(joiner).peer_id, None)
         event = self.write(joiner, op, parents=[self.genesis] if parents is None else parents, time_ms=time_ms)

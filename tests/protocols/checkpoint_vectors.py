@@ -12,7 +12,7 @@ OLD = 12
 
 def build_history() -> EventBuilder:
     """Build a history with runs before, after, and spanning the pruning horizon."""
-    pen = EventBuilder()
+    pen = EventBuilder(version=1)
     pen.join(2, "submit", "work")
     pen.join(3, "work")
     ended = pen.write(2, submit())

@@ -27,6 +27,7 @@ from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RULES_V3, Cancel, Remove, Status, TaskSpec
 from coterie_protocols.consensus.certificates import build_vote_message
 from coterie_protocols.sync.message_encoding import encode_message
+from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteRequest
 from coterie_protocols.workflow.planning.call_tasks import qualify_tasks, split_call
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, release, run_of, spec, submit
@@ -43,8 +44,8 @@ FIRST_EVENTS: Final = 4
 class History:
     """A coterie with three voters and one run. The founder submits, and writes all decisions."""
 
-    def __init__(self, *tasks: TaskSpec) -> None:
-        self.pen = EventBuilder()
+    def __init__(self, *tasks: TaskSpec, version: int = VERSION) -> None:
+        self.pen = EventBuilder(version=version)
         self.pen.join(2)
         self.pen.join(3)
         voters = VoterChange(tuple(key(voter).peer_id for voter in VOTERS))
@@ -90,7 +91,7 @@ class History:
 
 def build_late_result(signers: Sequence[int]) -> History:
     """Seal a failed second attempt, and then deliver a successful first one."""
-    history = History()
+    history = History(version=1)
     pen, run = history.pen, history.run
     first = history.claim(3)
     second = pen.write(2, claim(run, attempt=2, supersedes=first))
@@ -109,7 +110,7 @@ def a_seal_without_a_quorum_is_ignored() -> Json:
 
 
 def a_forced_voter_seals_alone() -> Json:
-    history = History()
+    history = History(version=1)
     seal = history.build_seal("success", {"t": history.finish(2)})
     history.pen.write(1, SetVoters((key(1).peer_id,), named=True, forced_position=2_000_000))
     history.pen.write(1, history.certify(history.slot, seal, (1,), epoch=2_000_000, voters=(1,)))
@@ -118,7 +119,7 @@ def a_forced_voter_seals_alone() -> Json:
 
 def build_removal(*, retroactive: bool) -> History:
     """Seal a run, and then remove the author of its result with effect from before that result."""
-    history = History()
+    history = History(version=1)
     history.decide(history.build_seal("success", {"t": history.finish(3)}))
     entry = history.pen.entries[3]
     history.pen.write(1, Remove(key(3).peer_id, 1, entry.cid, retroactive=retroactive), parents=[entry])
@@ -134,7 +135,7 @@ def a_retroactive_removal_reopens_a_run() -> Json:
 
 
 def a_discarded_result_opens_the_next_attempt() -> Json:
-    history = History(spec("build"), spec("t", "build"))
+    history = History(spec("build"), spec("t", "build"), version=1)
     history.finish(2, "build")
     claimed = history.claim(3)
     history.pen.write(3, done(history.run, claimed))
@@ -143,7 +144,7 @@ def a_discarded_result_opens_the_next_attempt() -> Json:
 
 
 def only_the_granted_claim_counts() -> Json:
-    history = History(DEPLOY)
+    history = History(DEPLOY, version=1)
     granted = history.claim(2)
     history.grant(granted)
     rival = history.pen.write(3, claim(history.run), parents=[history.submission])
@@ -152,7 +153,7 @@ def only_the_granted_claim_counts() -> Json:
 
 
 def releasing_a_granted_task_fails_it() -> Json:
-    history = History(DEPLOY)
+    history = History(DEPLOY, version=1)
     granted = history.claim(2)
     history.grant(granted)
     history.pen.write(2, release(history.run, granted))
@@ -160,7 +161,7 @@ def releasing_a_granted_task_fails_it() -> Json:
 
 
 def an_unstarted_task_is_granted_again() -> Json:
-    history = History(DEPLOY)
+    history = History(DEPLOY, version=1)
     returned = history.claim(2)
     history.grant(returned)
     history.pen.write(2, replace(release(history.run, returned), unstarted=True))
@@ -169,7 +170,7 @@ def an_unstarted_task_is_granted_again() -> Json:
 
 
 def an_abort_outlasts_a_late_result() -> Json:
-    history = History(DEPLOY)
+    history = History(DEPLOY, version=1)
     granted = history.claim(3)
     history.grant(granted)
     history.decide(Abort(history.run, "t", Ending("failure", "its machine was lost", get_event_prefix(granted.cid))))
@@ -179,7 +180,7 @@ def an_abort_outlasts_a_late_result() -> Json:
 
 def build_cancellation() -> tuple[History, Event, Event]:
     """Cancel a run while its first task is running. Return the history, the claim and the cancellation."""
-    history = History(spec("t"), spec("next", "t"), CLEANUP)
+    history = History(spec("t"), spec("next", "t"), CLEANUP, version=1)
     claimed = history.claim(2)
     cancelled = history.pen.write(1, cancel(history.run))
     history.pen.write(2, release(history.run, claimed))
@@ -210,7 +211,7 @@ def a_forced_cancellation_ends_cleanup_jobs() -> Json:
 def build_call() -> tuple[History, dict[str, Outcome]]:
     """Open a call of a workflow with a job and a cleanup job. Return the history and the outcomes so far."""
     opening, call = split_call(spec("call"))
-    history = History(opening, call)
+    history = History(opening, call, version=1)
     jobs = qualify_tasks("call / ", (spec("t"), CLEANUP))
     return history, {opening.id: history.finish(2, opening.id, "success", *jobs)}
 
@@ -255,7 +256,7 @@ HISTORIES: Final[tuple[Callable[[], Json], ...]] = (
 
 def build_finality_vectors() -> Json:
     """Return the histories, one frame of each kind, and the bytes that the `vote` frame signs."""
-    history = History(DEPLOY)
+    history = History(DEPLOY, version=1)
     claimed = history.claim(2)
     grant = Grant(history.run, "t", claimed.cid, {}, ("production",), 1, 12_000)
     signed = build_vote_message(history.pen.coterie, history.slot, 1, BALLOT, grant)

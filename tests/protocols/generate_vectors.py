@@ -102,7 +102,7 @@ Json = dict[str, object]
 
 def build_history() -> EventBuilder:
     """Build a history that exercises each feature once."""
-    pen = EventBuilder(rules=False)
+    pen = EventBuilder(rules=False, version=1)
     pen.join(2, labels=("gpu",), slots=4)
     pen.join(3, "work")
     pen.join(4, "observe")
@@ -314,13 +314,13 @@ def messages() -> Json:
 
 def invites() -> Json:
     """Build the vectors of a token, its contents, and joins that must be rejected."""
-    pen = EventBuilder(rules=False)
+    pen = EventBuilder(rules=False, version=1)
     certificate = pen.certificate(900, ("submit", "work"), uses=2, expires_ms=1_800_000_000_000, labels=("gpu",))
     token = LongToken((pen.genesis,), certificate, key(900).seed, ("/ip4/127.0.0.1/tcp/4001/p2p/" + key(1).peer_id,))
     good = pen.join_with(2, certificate, 900, time_ms=1_800_000_000_000)
     expired = pen.join_with(3, certificate, 900, time_ms=1_800_000_000_001)
     by_worker = pen.join(4, issuer=2, parents=[good])
-    foreign = pen.join_with(5, pen.certificate(901, coterie=EventBuilder(7, rules=False).coterie), 901)
+    foreign = pen.join_with(5, pen.certificate(901, coterie=EventBuilder(7, rules=False, version=1).coterie), 901)
     return {
         "about": "SPEC.md sections 2 to 4; events are those of newcomers, over the genesis",
         "token": token_to_text(token),
@@ -347,7 +347,7 @@ def invites() -> Json:
 
 def short_tokens() -> list[Json]:
     """Build two tokens: one by the founder with optional fields, and a minimal one by an invited admin."""
-    pen, secret = EventBuilder(rules=False), bytes(range(SECRET_BYTES))
+    pen, secret = EventBuilder(rules=False, version=1), bytes(range(SECRET_BYTES))
     pen.join(2, "admin")
     invite, vectors = derive_invite_key(secret), list[Json]()
     members = (
@@ -432,7 +432,7 @@ def sealed() -> Json:
 
 def rendezvous() -> Json:
     """Build the vectors of a coterie's rendezvous keys and names around an epoch boundary."""
-    coterie, (speaker, listener) = EventBuilder(rules=False).coterie, (key(1).peer_id, key(2).peer_id)
+    coterie, (speaker, listener) = EventBuilder(rules=False, version=1).coterie, (key(1).peer_id, key(2).peer_id)
     midnight = 20_000 * EPOCH_MS
     return {
         "about": "SPEC.md section 12",

@@ -33,17 +33,17 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     """Yield (description, history) pairs."""
     yield from _who_writes_rules()
 
-    pen = EventBuilder(rules=False)
+    pen = EventBuilder(rules=False, version=1)
     reuse(pen)
     yield "without rules the first of three has the place", pen
 
-    pen = EventBuilder()
+    pen = EventBuilder(version=1)
     reuse(pen)
     yield "with rules all three stay that used an invitation for one", pen
 
     yield from _generate_legacy_coteries()
 
-    pen = EventBuilder()
+    pen = EventBuilder(version=1)
     pen.join(2, "observe")
     pen.join_with(2, pen.certificate(INVITE, ("admin",)), INVITE, parents=[pen.write(1), pen.genesis])
     pen.join(3, issuer=2)
@@ -51,9 +51,9 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
 
 
 def _who_writes_rules() -> Iterator[tuple[str, EventBuilder]]:
-    yield "a new coterie has rules from its genesis on", EventBuilder()
+    yield "a new coterie has rules from its genesis on", EventBuilder(version=1)
 
-    pen = EventBuilder(rules=False)
+    pen = EventBuilder(rules=False, version=1)
     pen.join(2, "admin")
     pen.join(3)
     pen.write(3, Rules())
@@ -66,7 +66,7 @@ def _who_writes_rules() -> Iterator[tuple[str, EventBuilder]]:
 
 
 def _generate_legacy_coteries() -> Iterator[tuple[str, EventBuilder]]:
-    pen = EventBuilder(rules=False)
+    pen = EventBuilder(rules=False, version=1)
     guests = reuse(pen)
     pen.write(1, build_rules_op([op for event in pen.events for op in extract_authority_ops(event)]))
     yield "who was left out when the rules came stays out", pen
@@ -74,12 +74,12 @@ def _generate_legacy_coteries() -> Iterator[tuple[str, EventBuilder]]:
     pen.join_with(6, pen.certificate(INVITE, ("admin",)), INVITE)
     yield "who came later stays, wherever its place in the order", pen
 
-    pen = EventBuilder(rules=False)
+    pen = EventBuilder(rules=False, version=1)
     guests = reuse(pen)
     pen.write(1, Rules(invalidated_entries=tuple(event.cid for event in guests)))
     yield "rules cannot take the place of the first", pen
 
-    pen = EventBuilder()
+    pen = EventBuilder(version=1)
     guests = reuse(pen)
     pen.write(1, Rules(invalidated_entries=tuple(event.cid for event in guests)))
     yield "a coterie that was founded with rules leaves nobody out", pen

@@ -90,5 +90,5 @@ def generate_rejected_events(pen: EventBuilder) -> Named:
     yield "prev by another author", seal(signer, {**body, "prev": encode_link(pen.last[key(1).peer_id].cid)})
     yield "of another coterie", seal(signer, {**body, "coterie": encode_link(last.cid)})
     yield "a first event without a join", seal(signer, {**first, "ops": []})
-    yield "a second genesis", EventBuilder(AUTHOR, rules=False).genesis.data
+    yield "a second genesis", EventBuilder(AUTHOR, rules=False, version=1).genesis.data
     yield "a join not over its issuer's entry", entry([pen.entries[3]], 7)

@@ -6,6 +6,7 @@ from typing import get_args
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import MS_MAX, Certificate, RecoveryKey, Remove, Role, SetRoles, SetSuccessor
+from coterie_protocols.sync.messages import VERSION
 from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 from protocols.histories import Observer
 
@@ -38,9 +39,9 @@ def _vector(about: str, pen: EventBuilder) -> dict[str, object]:
     }
 
 
-def build_coterie(recovery: int | None = None) -> EventBuilder:
+def build_coterie(recovery: int | None = None, version: int = VERSION) -> EventBuilder:
     """Build a coterie in which the founder invited the admins Anna and Ben, in that order, and the worker Carl."""
-    pen = EventBuilder(recovery=recovery)
+    pen = EventBuilder(recovery=recovery, version=version)
     invited: tuple[tuple[int, Role], ...] = ((ANNA, "admin"), (BEN, "admin"), (CARL, "work"))
     for at, (number, role) in enumerate(invited):
         invite = 900 + number
@@ -59,21 +60,21 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     """Yield (description, history) pairs."""
     yield "what was finished stays, what was claimed is open, and what came later is void", build_work_history()
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     for prev in (pen.entries[BEN], pen.write(BEN)):
         if prev is pen.entries[BEN]:
             pen.remove(ANNA, BEN)
         pen.remove(BEN, CARL, parents=[pen.genesis], prev=prev)
     yield "who was removed removes nobody, however it dates that", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     runs = [pen.write(CARL, submit(workflow=name), prev=pen.entries[CARL]) for name in ("a", "b")]
     pen.write(CARL)
     pen.remove(ANNA, CARL, pen.events[-1])
     assert runs[1].header.seq == runs[0].header.seq
     yield "in a forked log the branch counts that the removal names", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     old = pen.write(BEN)
     pen.write(BEN, submit(workflow="new"))
     pen.remove(ANNA, BEN)
@@ -81,7 +82,7 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     pen.remove(BEN, CARL, pen.entries[CARL], parents=[old], prev=old)
     yield "a removed machine comes back from a backup that is older than its removal", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     parents = [pen.events[-1]]
     for one, other in ((ANNA, BEN), (BEN, FOUNDER), (FOUNDER, ANNA), (BEN, ANNA)):
         pen.remove(one, other, pen.entries[other], parents=parents)
@@ -89,7 +90,7 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
 
     yield "invitations end with their issuer", build_invitation_history()
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     parents = [pen.events[-1]]
     both = [pen.set_roles(ANNA, CARL, "work", "submit", parents=parents)]
     both.append(pen.set_roles(BEN, CARL, "work", "observe", last=pen.entries[CARL], parents=parents))
@@ -98,7 +99,7 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     pen.set_roles(CARL, CARL, "admin")
     yield "of two words about roles both hold, until a third takes their place", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     demoted = pen.set_roles(ANNA, BEN, "work")
     pen.remove(BEN, CARL)
     pen.set_roles(FOUNDER, BEN, "admin", after=[demoted])
@@ -111,14 +112,14 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     yield "a key with an ordinary entry is no secondary key", build_mixed_entry_history()
     yield "the invitees of a secondary key whose owner has no rank are no members", build_unranked_history()
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     pen.write(FOUNDER, SetSuccessor(key(BEN).peer_id))
     leave(pen, FOUNDER, [ANNA, BEN, CARL])
     pen.remove(ANNA, BEN)
     pen.remove(BEN, ANNA)
     yield "an heir comes right behind the admin that named it", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     parents = [pen.events[-1]]
     for admin in (FOUNDER, BEN, ANNA):
         leave(pen, admin, [ANNA, BEN, CARL], parents)
@@ -139,7 +140,7 @@ def recover(pen: EventBuilder, joiner: int, paper: int = PAPER, issuer: int = FO
 
 def build_recovery_history() -> EventBuilder:
     """Build a history in which a thief adds a recovery key with the founder's key, and Dora then uses the original."""
-    pen = build_coterie(PAPER)
+    pen = build_coterie(PAPER, version=1)
     pen.write(FOUNDER, RecoveryKey(key(THIEF + 800).peer_id))
     recover(pen, THIEF, THIEF + 800)
     pen.remove(THIEF, ANNA, keep=[])
@@ -154,7 +155,7 @@ def build_recovery_history() -> EventBuilder:
 
 def build_promotion_history() -> EventBuilder:
     """Build a history in which Anna promotes Carl, and Ben tries to promote Dora, who outranks him."""
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     pen.join_with(DORA, pen.certificate(930, ("work",), expires_ms=9_000), 930)
     for admin, member in ((ANNA, CARL), (BEN, DORA)):
         promote(pen, admin, member)
@@ -177,7 +178,7 @@ def promote(pen: EventBuilder, admin: int, member: int) -> Certificate:
 
 def build_false_promotion_history() -> EventBuilder:
     """Build a history in which the worker Carl puts Anna's invitation and Ben's signature into `role` ops."""
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     of_anna, of_ben = (pen.entries[member].ops[0].certificate for member in (ANNA, BEN))
     for paper in (of_anna, replace(of_ben, invite=key(CARL).peer_id, roles=("admin",), expires_ms=MS_MAX)):
         pen.write(CARL, SetRoles(paper.invite, ("admin",), 0, None, certificate=paper))
@@ -186,7 +187,7 @@ def build_false_promotion_history() -> EventBuilder:
 
 def build_mixed_entry_history() -> EventBuilder:
     """Build a history in which the founder and the demoted Carl join with the certificate of Carl's secondary key."""
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     paper = promote(pen, ANNA, CARL)
     pen.set_roles(ANNA, CARL, "work", after=[pen.last[key(ANNA).peer_id]])
     for member in (CARL, FOUNDER):
@@ -196,7 +197,7 @@ def build_mixed_entry_history() -> EventBuilder:
 
 def build_unranked_history() -> EventBuilder:
     """Build a history in which Ben promotes a non-member, whose secondary key invites Dora, who invites Anna again."""
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     promote(pen, BEN, THIEF)
     pen.join(DORA, "admin", issuer=SECOND + THIEF)
     pen.remove(FOUNDER, BEN)
@@ -206,7 +207,7 @@ def build_unranked_history() -> EventBuilder:
 
 def build_work_history() -> EventBuilder:
     """Build a history in which Carl has a result, a claim, and a result written after his removal."""
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     runs = [pen.write(FOUNDER, submit()) for _ in range(3)]
     once = pen.write(FOUNDER, submit(care="at-most-once"))
     pen.write(CARL, claim(run_of(once)))
@@ -220,7 +221,7 @@ def build_work_history() -> EventBuilder:
 
 def build_invitation_history() -> EventBuilder:
     """Build a history in which Ben's invitee Dora is retained and later invitees are not."""
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     run = pen.write(FOUNDER, submit())
     pen.join(DORA, issuer=BEN)
     pen.remove(ANNA, BEN, keep=[DORA])

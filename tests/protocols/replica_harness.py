@@ -30,7 +30,17 @@ from coterie_protocols.sync.message_encoding import (
     encode_events,
     encode_message,
 )
-from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, Announcement, MemberUsage, Message, SyncDone
+from coterie_protocols.sync.messages import (
+    VERSION,
+    Announcement,
+    ClaimAck,
+    ClaimQuery,
+    MemberUsage,
+    Message,
+    OfferAck,
+    OfferQuery,
+    SyncDone,
+)
 from protocols.builders import EventBuilder, key
 from protocols.naive import ReferenceState
 
@@ -38,6 +48,7 @@ T = TypeVar("T", bound=Effect)
 O = TypeVar("O", bound=Op)  # noqa: E741
 Timed = list[tuple[float, Effect]]
 SCHEDULING = SchedulerSettings(labels=frozenset(), slots=2)
+IMMEDIATE_ROUNDS_MAX = 8
 STEPS_MAX = 2_000
 ADDRESSES = tuple(f"/ip4/127.0.0.1/tcp/{port}" for port in range(1, 41))  # more than other peers accept
 
@@ -87,7 +98,7 @@ class ReplicaHarness:
         killed_during: Iterable[Cid] = (),
         keeps_all: bool = False,
         forgotten_by: Sequence[Event] = (),
-        version: int = HORIZON_PARTS_VERSION,
+        version: int = VERSION,
     ) -> None:
         self.pen, self.me, self.peer = pen, me, key(me).peer_id
         self.saved: dict[Cid, Event] = {}
@@ -102,6 +113,8 @@ class ReplicaHarness:
         self.replica.load((event.data for event in events), killed_during)
         self.saved = {event.cid: event for event in events}
         self._announced: dict[int, int] = {}
+        self.is_acknowledged = True
+        """Whether the peers that have announced themselves acknowledge claims and offers at once."""
         self.first = self._take(self.replica.start(self.instant(), ADDRESSES))
         if settled:
             self.wait(5.0)
@@ -126,8 +139,23 @@ class ReplicaHarness:
         effects = self._take(self.replica.handle(stimulus, self.instant()))
         if any(isinstance(effect, ReplaceLog) for effect in effects):
             effects += self._take(self.replica.handle(DeadlineReached(), self.instant()))
+        for _ in range(IMMEDIATE_ROUNDS_MAX):  # for example, the voters react to a timeout only in the next round
+            if self.replica.deadline(self.instant()) > self.now:
+                break
+            effects += self._take(self.replica.handle(DeadlineReached(), self.instant()))
         assert self.replica.deadline(self.instant()) > self.now, "a deadline in the past would cause a busy loop"
-        return effects
+        return effects + self._acknowledge(effects) if self.is_acknowledged else effects
+
+    def _acknowledge(self, effects: list[Effect]) -> list[Effect]:
+        announced = {key(number).peer_id: number for number in self._announced}
+        answers: list[Effect] = []
+        for send in (effect for effect in effects if isinstance(effect, Send) and effect.peer in announced):
+            match sends([send])[0][1]:
+                case ClaimQuery(claim):
+                    answers += self.frame(announced[send.peer], encode_message(ClaimAck(claim)))
+                case OfferQuery(boot_ms, number):
+                    answers += self.frame(announced[send.peer], encode_message(OfferAck(boot_ms, number, 0)))
+        return answers
 
     def _take(self, effects: list[Effect]) -> list[Effect]:
         for effect in effects:
@@ -175,6 +203,7 @@ class ReplicaHarness:
         """Connect peers and deliver an announcement from each."""
         effects: list[Effect] = []
         for peer in peers:
+            self._announced.setdefault(peer, 0)
             effects += self.handle(PeerConnected(key(peer).peer_id))
             effects += self.announce(peer, slots=slots, labels=labels)
         return effects
@@ -197,7 +226,7 @@ class ReplicaHarness:
         reached: Sequence[MemberUsage] = (),
         workers: tuple[tuple[str, ...], ...] = (),
         busy_workers: tuple[tuple[str, ...], ...] = (),
-        version: int = 1,
+        version: int = VERSION,
         time_ms: int = 0,
     ) -> list[Effect]:
         """Deliver a peer's announcement by gossip."""

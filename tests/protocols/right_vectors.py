@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, Rules, TriggerKey, Unregister
+from coterie_protocols.sync.messages import VERSION
 from protocols.builders import EventBuilder, cancel, register, run_of, spec, submit
 from protocols.histories import Observer
 
@@ -36,9 +37,9 @@ def _vector(about: str, pen: EventBuilder) -> dict[str, object]:
     }
 
 
-def build_coterie(*, rules: bool = True) -> EventBuilder:
+def build_coterie(*, rules: bool = True, version: int = VERSION) -> EventBuilder:
     """Build a coterie with a founding admin and two submitters."""
-    pen = EventBuilder(rules=rules)
+    pen = EventBuilder(rules=rules, version=version)
     pen.join(ANNA, "submit")
     pen.join(BEN, "submit")
     return pen
@@ -46,24 +47,24 @@ def build_coterie(*, rules: bool = True) -> EventBuilder:
 
 def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     """Yield (description, history) pairs."""
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     runs = [run_of(pen.write(ANNA, submit())) for _ in range(3)]
     for author, run in zip((ANNA, BEN, FOUNDER), runs, strict=True):
         pen.write(author, cancel(run))
     yield "who submitted a run may cancel it, and an admin, but no other", pen
 
-    pen = build_coterie(rules=False)
+    pen = build_coterie(rules=False, version=1)
     before, after = (run_of(pen.write(ANNA, submit())) for _ in range(2))
     pen.write(BEN, cancel(before))
     pen.write(FOUNDER, Rules())
     pen.write(BEN, cancel(after))
     yield "what was cancelled before there were rules stays cancelled", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     _grouped(pen)
     yield "anybody may cancel for a newer one of the group, and for that alone", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     pen.write(ANNA, register("nightly", ("0 5 * * *", "UTC")))
     ticks = [replace(submit(occasion=TriggerKey("nightly", f"schedule/{at}")), event="schedule") for at in range(3)]
     runs = [run_of(pen.write(author, tick)) for author, tick in zip((BEN, ANNA), ticks, strict=False)]
@@ -71,7 +72,7 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     pen.write(BEN, ticks[2], cancel(runs[1]))
     yield "who registered a workflow may cancel its runs, and so does who starts the next one", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     for author in (ANNA, BEN):
         pen.write(author, register("a"), register(f"of {author}"))
     pen.write(BEN, Unregister("of 2"))
@@ -79,7 +80,7 @@ def generate_histories() -> Iterator[tuple[str, EventBuilder]]:
     pen.write(BEN, register("of 3"), Unregister("of 3"))
     yield "a name is its owner's and the admins'", pen
 
-    pen = build_coterie()
+    pen = build_coterie(version=1)
     pen.write(ANNA, register("a"))
     pen.write(ANNA, Unregister("a"))
     pen.write(BEN, register("a"))

@@ -16,7 +16,7 @@ class Pushes(History):
     """Pushes to one branch, as several pollers see them. Each poller knows only the start of the history."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__(version=1)
         self.slot, self.runs, self.observations = Slot(COTERIE_SEQUENCE, 2), {}, {}
 
     def push(self, poller: int, commit: str, parent: Transition | None = None, *, is_observed=True) -> Transition:

@@ -28,7 +28,7 @@ from coterie_protocols.sync.message_encoding import (
     encode_events,
     encode_message,
 )
-from coterie_protocols.sync.messages import Announcement, Events, SyncDone, SyncRequest
+from coterie_protocols.sync.messages import VERSION, Announcement, Events, SyncDone, SyncRequest
 from simulation.machine import WALL_MS_AT_START
 from simulation.memory_files import MemoryFiles, make_request_handler
 from simulation.network import Medium, MemoryNetwork
@@ -174,6 +174,7 @@ class ByzantinePeer:
             heads=heads,
             fingerprint=self._chance.randbytes(32),
             events=events,
+            version=VERSION,
         )
         self._network.broadcast(encode_message(announcement))
 

@@ -6,7 +6,6 @@ from typing import Final
 
 import pytest
 
-from coterie_protocols.sync.messages import FINALITY_VERSION
 from simulation.end import check_final_state
 from simulation.faults import Delay, Slow
 from simulation.runner import Attempt, Work
@@ -70,7 +69,7 @@ def test_no_duplicates_with_spare_capacity(runs: int) -> None:
 
 @pytest.mark.parametrize("seed", [1, *mark_nightly(range(2, 50))])
 def test_every_job_starts_once_however_slow_the_healthy_members_are(seed: int) -> None:
-    members = [Member(name, version=FINALITY_VERSION) for name in ("founder", "m1", "m2", "m3")]
+    members = [Member(name) for name in ("founder", "m1", "m2", "m3")]
     faults = [Delay(0.001, 1.5, SUBMITTED_AT_S), Slow("m1", 2.0, SUBMITTED_AT_S, 60.0)]
     swarm = Swarm(SwarmSettings(seed=seed, lease_s=30.0), members, faults)
 

@@ -86,12 +86,8 @@ async def hand_over_to_a_damaged_copy(pair: Pair) -> None:
 
 
 @both_kinds
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_hand_over_replaces_a_damaged_copy(simulate, monkeypatch, is_older: bool) -> None:
+def test_a_hand_over_replaces_a_damaged_copy(simulate, monkeypatch) -> None:
     monkeypatch.setattr(files, "REVERIFIED_BYTES_PER_S", 1)  # repair would still accept the last verification
-    if is_older:  # release 0.6.0 ignores the request to verify
-        for module in ("exchange", "named.client"):
-            monkeypatch.setattr(f"coterie.features.state.{module}.to_age", lambda _: None)
     simulate(hand_over_to_a_damaged_copy)
 
 

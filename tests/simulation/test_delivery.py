@@ -28,7 +28,7 @@ from coterie_protocols.scheduling.finality import proposals
 from coterie_protocols.scheduling.finality.chains import ChainIndex
 from coterie_protocols.scheduling.finality.confirmations import CONFIRMATION_WAIT_S, EXTENSIONS_MAX, ConfirmationGate
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.sync.messages import TRANSITIONS_VERSION
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN, VERSION
 from simulation.checkers import CheckFailed
 from simulation.delivery.daemon import POLL_INTERVAL_S
 from simulation.delivery.forge import FORK, MAIN, Outage
@@ -584,6 +584,27 @@ def test_a_push_that_waits_out_the_lag_of_the_forge_keeps_its_priority(monkeypat
     assert list_started(simulate(scene, "ci"), "test") == ["v41", "v42"]
 
 
+def test_pushes_during_a_hold_get_their_runs_after_it() -> None:
+    async def install(machine: Machine, version: int) -> None:
+        machine.terminate(finish=True)
+        await trio.sleep(4)
+        machine.settings = replace(machine.settings, replica=replace(machine.settings.replica, version=version))
+        machine.allow_start()
+        await trio.sleep(4)
+
+    async def scene(world: World) -> None:
+        await install(world.swarm.machines["founder"], MEMBER_VERSION_MIN - 1)
+        pushed.extend(world.forge.names[world.forge.push(ref)] for ref in (MAIN, TOPIC))
+        await trio.sleep(10 * POLL_INTERVAL_S)
+        assert not set(pushed) & set(list_started(world, "test"))
+        await install(world.swarm.machines["founder"], VERSION)
+        await world.settle()
+
+    pushed = []
+    world = simulate(scene, "ci")
+    assert sorted(name for name in list_started(world, "test") if name in pushed) == sorted(pushed)
+
+
 def test_a_rolling_upgrade_loses_and_repeats_nothing() -> None:
     pushed = []
 
@@ -600,14 +621,12 @@ def test_a_rolling_upgrade_loses_and_repeats_nothing() -> None:
                 await trio.sleep(11)
                 machine.terminate(finish=True)
                 await trio.sleep(4)
-                upgraded = replace(machine.settings.replica, version=TRANSITIONS_VERSION)
+                upgraded = replace(machine.settings.replica, version=VERSION)
                 machine.settings = replace(machine.settings, replica=upgraded)
                 machine.allow_start()
         await world.settle()
-        runs = world.swarm.machines["a"].replica.runs.all
-        assert {run.submission.op.forge_order is None for run in runs if run.submission} == {True, False}
 
-    members = [replace(member, version=TRANSITIONS_VERSION - 1) for member in MEMBERS]
+    members = [replace(member, version=MEMBER_VERSION_MIN) for member in MEMBERS]
     world = simulate(scene, "ci", "staging", members=members)
     assert list_started(world, "deploy")[-1] == "v17"
     assert [name for name in list_started(world, "test") if name in pushed] == pushed

@@ -14,7 +14,6 @@ from coterie_protocols.replica.history import partial_snapshots, pruning
 from coterie_protocols.replica.history.state_transfer import StateTransfer
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.runs.run import Run
-from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
 from simulation.checkers import CheckFailed
 from simulation.deployments import BUILD, DEPLOY, build_submit, simulate_deployments
 from simulation.end import check_final_state
@@ -428,22 +427,6 @@ def test_removing_the_deciding_voter_appoints_the_remaining_members() -> None:
         assert (get_voters(swarm, "c"), describe(swarm, "c", run)) == ({"founder", "c"}, ("success", "final"))
 
     simulate(scenario, Crash("b", 10, 1000))
-
-
-def test_runs_follow_the_older_rules_while_a_member_is_outdated() -> None:
-    async def scenario(swarm: Swarm) -> None:
-        founder, old = swarm.machines["founder"].peer, swarm.machines["c"]
-        assert founder is not None
-        before = await submit(swarm, "b")
-        await swarm.until(40)
-        assert founder.replica.members.outdated == [old.peer_id]
-        await founder.remove(old.peer_id, None, "")
-        after = await submit(swarm, "founder")
-        await swarm.until(80)
-        assert describe(swarm, "b", before) == ("success", "unsupported")
-        assert describe(swarm, "b", after) == ("success", "final")
-
-    simulate(scenario, members=[Member("founder"), Member("b"), Member("c", version=HORIZON_PARTS_VERSION)])
 
 
 @pytest.mark.parametrize("is_pruned", [False, True], ids=["partial snapshot", "pruned"])

@@ -11,7 +11,6 @@ from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.forge.reporting.duties import RepositoryDuty
 from coterie_protocols.resources import MachineStatus
 from coterie_protocols.stimuli import MachineMeasured
-from coterie_protocols.sync.messages import REPAIR_VERSION
 from simulation.delivery.world import World
 from simulation.faults import Crash, MessageLoss
 from simulation.runner import Work
@@ -99,24 +98,6 @@ def test_a_singleton_task_stays_with_an_unfit_machine_only_while_no_fit_one_is_l
 
     for name in "ab":
         swarm.machines[name].companions.append(partial(notify, swarm.machines[name]))
-    swarm.run(scene)
-
-
-def test_no_duty_passes_to_or_from_a_release_that_would_not_notice() -> None:
-    swarm = Swarm(SwarmSettings(seed=0), [Member("founder"), Member("full"), Member("old", version=REPAIR_VERSION - 1)])
-
-    async def scene(swarm: Swarm) -> None:
-        await swarm.until(10)
-        fit, full, old = (machine.peer_id for machine in swarm.machines.values())
-        elect = swarm.machines["founder"].peer.node.capacity.fitness.elect
-        await set_fitness(swarm.machines["full"], is_fit=False)
-        await trio.sleep(10)
-        assert elect([full, old]) == full
-        assert elect([full, old, fit]) == fit
-        await set_fitness(swarm.machines["old"], is_fit=False, drains=True)
-        await trio.sleep(10)
-        assert elect([old, fit]) == old
-
     swarm.run(scene)
 
 

@@ -11,7 +11,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.resources import GIB, MachineStatus, Resources
 from coterie_protocols.stimuli import MachineMeasured
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted
-from coterie_protocols.sync.messages import FINALITY_VERSION
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN
 from simulation.faults import Crash, Fault, MessageLoss, Partition, Pause
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_liveness import FAULT_AT_S, LEASE_S, observe_liveness
@@ -27,7 +27,8 @@ def count_idle_messages(
     members: Sequence[Member], faults: Sequence[Fault] = (), *, polls: bool = False
 ) -> Counter[str]:
     """Count the frames of each kind and the gossip messages of an idle coterie, whose members must all stay alive."""
-    swarm, counts = Swarm(SwarmSettings(seed=1), members, faults), Counter[str]()
+    is_mixed = any(member.version < MEMBER_VERSION_MIN for member in members)  # such a member could not join
+    swarm, counts = Swarm(SwarmSettings(seed=1, acquainted=is_mixed), members, faults), Counter[str]()
     if polls:
         HolderRecorder(swarm)
 
@@ -58,7 +59,7 @@ def test_idle_members_send_little_more_than_heartbeats() -> None:
 @pytest.mark.parametrize(
     ("members", "faults"),
     [
-        ([*MEMBERS[:2], Member("b", version=FINALITY_VERSION)], []),
+        ([*MEMBERS[:2], Member("b", version=MEMBER_VERSION_MIN - 1)], []),
         (MEMBERS, [Partition(frozenset({"a"}), frozenset({"b"}), 60.0, 1000.0)]),
     ],
     ids=["an older release", "no full mesh"],

@@ -6,7 +6,6 @@ import pytest
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.names import IMAGE_LABEL_PREFIX
-from coterie_protocols.sync.messages import IMAGES_VERSION
 from coterie_protocols.workflow.model import RunOptions
 from coterie_protocols.workflow.planning.job_images import reserve_for_options
 from simulation.faults import Pause
@@ -21,7 +20,6 @@ START_S = 20.0
 def test_jobs_wait_for_a_machine_that_has_their_image(seed: int) -> None:
     members = [
         Member("founder", labels=frozenset({"ubuntu"})),
-        Member("older", labels=frozenset({"ubuntu"}), version=IMAGES_VERSION - 1),
         Member("previous", labels=frozenset({"ubuntu", f"{IMAGE_LABEL_PREFIX}1"})),
         Member("current", labels=frozenset({"ubuntu", f"{IMAGE_LABEL_PREFIX}2"})),
     ]

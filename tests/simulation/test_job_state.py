@@ -15,7 +15,6 @@ from coterie.system.stop_times import STATE_GRACE_S
 from coterie_protocols.clock.ops import Cache, Rerun
 from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.scheduling.tasks.task import ATTEMPTS_LOST_MAX
-from coterie_protocols.sync.messages import STATE_VERSION
 from simulation.faults import Crash, Partition, Pause
 from simulation.job_state import StateTeam
 from simulation.runner import FakeRunner
@@ -130,8 +129,8 @@ def test_saves_write_one_event_for_each_attempt(simulate) -> None:
     simulate(scene, 30)
 
 
-def test_an_older_machine_has_no_part_and_a_single_save_is_copied_later(simulate) -> None:
-    members = (Member("founder"), Member("old", version=STATE_VERSION - 1, slots=0), Member("full"))
+def test_a_single_save_is_copied_later(simulate) -> None:
+    members = (Member("founder"), Member("full"))
 
     async def scene(team: StateTeam) -> None:
         await team.swarm.until(3)

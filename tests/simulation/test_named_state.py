@@ -16,12 +16,11 @@ from coterie_protocols.clock.ops import Rerun
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.clock.transitions import SYNCED_KEY, build_transition
-from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
+from coterie_protocols.errors import NotAllowed, NotFound, TryLater
 from coterie_protocols.replica.history import pruning
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.scheduling.named_state import writer_queues
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.sync.messages import COMMAND_VERSION, STATE_VERSION
 from simulation.faults import LoseTail, Partition
 from simulation.job_state import wait_until
 from simulation.named_state import ADDRESS, NamedTeam
@@ -306,13 +305,8 @@ def test_a_run_with_the_authority_of_a_branch_gets_nothing_from_the_head(simulat
         for count in (1, 2):
             assert await count_units(team, "main", 7) == count
         assert await count_units(team, "main") == 1
-        node = team.get_node()
-        for run in node.runs.workflow_runs:
-            ref = node.runs.get_state_access(run, ADDRESS.name).address.ref
-            is_offered = node.capacity.offers(team.get_node("old").me, run.specs["job"].labels)
-            assert is_offered == (ref != "refs/heads/main:pull/7"), ref
 
-    simulate(scene, members=(*MEMBERS, Member("old", slots=0, version=COMMAND_VERSION - 1)))
+    simulate(scene)
 
 
 def test_a_new_default_branch_continues_whatever_has_run_in_between(simulate, set_default) -> None:
@@ -430,15 +424,6 @@ def test_saves_that_forced_voters_have_lost_are_reported(simulate) -> None:
 
     with pytest.raises(AssertionError, match="missed an acknowledged save"):
         simulate(scene, faults=[Partition(frozenset("a"), NAMES - {"a"}, 15, 200)])
-
-
-def test_an_older_release_is_named(simulate) -> None:
-    async def scene(team: NamedTeam) -> None:
-        await team.swarm.until(10)
-        with pytest.raises(UserError, match="older one: old"):
-            await team.get_service().require_changeable(ADDRESS)
-
-    simulate(scene, members=(*MEMBERS, Member("old", version=STATE_VERSION - 1)))
 
 
 def test_only_the_states_of_deleted_branches_and_pull_requests_expire(simulate, monkeypatch) -> None:

@@ -15,10 +15,7 @@ from coterie.cluster.secrets.value_store import ValueStores
 from coterie.node.peer.peer import Peer
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import NotARecipient, UserError
-from coterie_protocols.names import IMAGE_PLANNING_LABEL
-from coterie_protocols.scheduling.claims.candidates import Candidates
-from coterie_protocols.sync.messages import PATTERNS_VERSION
+from coterie_protocols.errors import NotARecipient
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.secrets.secret_usage import resolve_for_environment
 from simulation.delivery.workflows import WORKFLOWS
@@ -37,7 +34,7 @@ jobs:
     steps: [{run: 'echo ${{ secrets.KEY }} ${{ secrets.OTHER }}'}]
 """
 PATTERN, LABELS = "forge.test/acme/*", frozenset({"ubuntu-latest"})
-JOIN_S, FAULTS_END_S = 25.0, 110.0
+PUSHES_FROM_S, FAULTS_END_S = 25.0, 110.0
 
 
 def read_secrets(swarm: Swarm, attempt: Attempt) -> dict[str, str]:
@@ -58,29 +55,20 @@ def test_a_job_gets_its_patterns_secret_or_does_not_run(seed: int, tmp_path, mon
     monkeypatch.setitem(WORKFLOWS, "ci", CI)
     chance, names = Random(seed), ("founder", "a", "b", "c")
     members = [Member(name, labels=LABELS, slots=1) for name in names]
-    members.append(Member("older", labels=LABELS, slots=8, joins_at_s=JOIN_S, version=PATTERNS_VERSION - 1))
     (first, second, third), cut_s = chance.sample(names[1:], 3), chance.uniform(40, 70)
     faults = (
         MessageLoss(0.1, 35.0, FAULTS_END_S),
-        Partition(frozenset({"founder"}), frozenset({*names[1:], "older"}), cut_s, cut_s + 30),
+        Partition(frozenset({"founder"}), frozenset(names[1:]), cut_s, cut_s + 30),
         Crash(first, chance.uniform(40, 80), 20.0),
         Pause(second, chance.uniform(40, 70), 35.0, steps=chance.randrange(50)),
         LoseTail(third, chance.uniform(40, 80), 10.0, 5),
     )
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(sigma=0)), members, faults)
     world, values, seen = World(swarm, ("founder", "a"), ("ci",)), ["value 0"], list[dict[str, str]]()
-    check_start, matches = swarm.journal.on_start, Candidates.matches
-
-    def matches_as_released(candidates: Candidates, peer: str, labels: frozenset[str]) -> bool:
-        """The simulated machine has today's code, but release 0.4.0 takes this label for one that nobody has."""
-        is_older = candidates.me == swarm.machines["older"].peer_id
-        return not (is_older and IMAGE_PLANNING_LABEL in labels) and matches(candidates, peer, labels)
-
-    monkeypatch.setattr(Candidates, "matches", matches_as_released)
+    check_start = swarm.journal.on_start
 
     def on_start(attempt: Attempt) -> None:
         check_start(attempt)
-        assert attempt.machine != "older"
         with suppress(NotARecipient):  # the real runner waits for a copy, or leaves the job to another machine
             seen.append(read_secrets(swarm, attempt))
             assert seen[-1] in [{"KEY": value} for value in values]
@@ -96,9 +84,7 @@ def test_a_job_gets_its_patterns_secret_or_does_not_run(seed: int, tmp_path, mon
         await set_secret("", "", "KEY", "for all repositories")
         await set_secret(PATTERN, "", "KEY", values[0])
         await set_secret("forge.test/acme/web-*", "", "OTHER", "for other repositories")
-        await swarm.until(JOIN_S + 8)
-        with pytest.raises(UserError, match="older would ignore"):
-            await set_secret(PATTERN, "", "OTHER", "refused")
+        await swarm.until(PUSHES_FROM_S + 8)
         while swarm.medium.now() < FAULTS_END_S:
             world.forge.push()
             await trio.sleep(chance.uniform(8, 16))

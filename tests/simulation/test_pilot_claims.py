@@ -4,7 +4,6 @@ from collections import Counter
 from dataclasses import replace
 from itertools import pairwise
 from random import Random
-from unittest.mock import patch
 
 import pytest
 import trio
@@ -12,16 +11,17 @@ import trio
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.view_builders import build_run_view
 from coterie_protocols.clock.ops import Rerun, RunId, Status
+from coterie_protocols.names import FORMATS_LABEL
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy
 from coterie_protocols.resources import GIB, MachineStatus, Resources
-from coterie_protocols.scheduling.claims.candidates import Candidates
-from coterie_protocols.scheduling.claims.open_tasks import PASSED_OVER_S_MAX, OpenTask
+from coterie_protocols.scheduling.claims.open_tasks import PASSED_OVER_S_MAX
 from coterie_protocols.scheduling.lists.due_pilots import BORROWERS_MAX
 from coterie_protocols.scheduling.lists.loan import Loan
 from coterie_protocols.scheduling.lists.shares import TURN_S
 from coterie_protocols.scheduling.lists.slotless_claimer import DISPATCHERS_MAX
 from coterie_protocols.scheduling.tasks.task import TaskView
 from coterie_protocols.stimuli import DrainRequested, MachineMeasured, OfferChanged, TaskResult
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN
 from simulation.faults import Crash, Restart
 from simulation.lists import DISPATCHER, LATENCY_S_MAX, PILOTS, START_S, ListSwarm
 from simulation.swarm import Member
@@ -358,26 +358,23 @@ def test_spares_are_no_waiting_jobs() -> None:
     lists.run(scene)
 
 
-def test_nobody_waits_for_a_member_of_version_8() -> None:
+def test_nobody_waits_for_a_member_that_lacks_the_formats() -> None:
     members = list_machines(3, 2)
-    lists = ListSwarm([*members[:2], replace(members[2], version=8)])
-    can_execute = Candidates.can_execute
-
-    def can_execute_in_its_release(candidates: Candidates, task: OpenTask) -> bool:
-        return candidates.me != lists.swarm.machines["m2"].peer_id and can_execute(candidates, task)
+    lists = ListSwarm([*members[:2], replace(members[2], version=MEMBER_VERSION_MIN)])
 
     async def scene() -> None:
+        op = lists.build_list(2)
+        tasks = tuple(replace(task, labels=(*task.labels, FORMATS_LABEL)) for task in op.tasks)
         for _ in range(4):
             submitted_s = lists.now()
-            run = await lists.submit_list(lists.build_list(2), items=8)
+            run = await lists.submit_list(replace(op, tasks=tasks), items=8)
             await lists.wait_for_end(run)
             starts = [*lists.list_uses("dispatcher", run), *lists.list_uses("set-up", run)]
             assert len(starts) == 3
             assert max(use.started_s for use in starts) < submitted_s + STAGGER_S
             await trio.sleep(1)
 
-    with patch.object(Candidates, "can_execute", can_execute_in_its_release):
-        lists.run(scene)
+    lists.run(scene)
 
 
 def test_the_pilot_of_a_lost_machine_ends_although_no_slot_is_free() -> None:

@@ -214,11 +214,6 @@ def test_members_agree_despite_faults(monkeypatch: pytest.MonkeyPatch, seed: int
     simulate(monkeypatch, seed=seed, faults=faults)
 
 
-@pytest.mark.parametrize("version", [5, 6])
-def test_nothing_is_reused_once_an_older_member_has_joined(monkeypatch: pytest.MonkeyPatch, version: int) -> None:
-    assert simulate(monkeypatch, ["merge"], others=[Member("old", ("observe",), version=version)]) == []
-
-
 @pytest.mark.parametrize(
     ("owner", "rule", "replacement", "tree"),
     [

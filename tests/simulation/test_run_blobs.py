@@ -1,7 +1,6 @@
 """Blobs that no event names keep two copies. The stores, the inventory and the repairer are real."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -18,11 +17,9 @@ from coterie.node.ports.blobs import BlobRemoval
 from coterie.node.store.blobs import BlobStore
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.encoding import Cid
-from coterie_protocols.sync.messages import COMMAND_VERSION
 from simulation.job_state import run_in_virtual_time
 from simulation.memory_streams import MemoryStreams
 from simulation.swarm import Member, Swarm, SwarmSettings
-from simulation.test_fitness import set_fitness
 from simulation.test_removals import remove, without
 from simulation.test_repair import SETTLED_S
 
@@ -30,7 +27,6 @@ pytestmark = pytest.mark.slow
 
 FOUNDER, PILOT, SPARE = map(Member, ("founder", "pilot", "spare"))
 LAPTOP = Member("laptop", roles=("submit",))
-OLD_FOUNDER = replace(FOUNDER, version=COMMAND_VERSION - 1)
 RESULT = b"result"
 
 
@@ -160,26 +156,6 @@ def test_repair_needs_no_event_and_teaches_a_holder_each_series(tmp_path: Path) 
             blob = await team.store(run)
             await trio.sleep(SETTLED_S)
             assert await team.list_holders(blob, run) == {"pilot", "laptop"}
-
-    team.play(scene)
-
-
-def test_an_earlier_release_neither_gets_a_copy_nor_counts_as_one(tmp_path: Path) -> None:
-    team = Team(tmp_path, OLD_FOUNDER, PILOT, SPARE)
-
-    async def scene() -> None:
-        run = await team.submit("founder")
-        await set_fitness(team.swarm.machines["spare"], is_fit=False)
-        await trio.sleep(10)
-        blob = await team.store(run)
-        started_at = trio.current_time()
-        assert not await team.services["pilot"].copy(blob, run)
-        assert trio.current_time() == started_at
-        team.swarm.blob("founder", RESULT)
-        assert await team.hand_over("pilot") == 1
-        await set_fitness(team.swarm.machines["spare"], is_fit=True)
-        await trio.sleep(30)
-        assert await team.list_holders(blob, run) == {"pilot", "spare"}
 
     team.play(scene)
 

@@ -43,14 +43,13 @@ def list_machines(swarm: Swarm) -> set[str]:
     ("other", "labels", "expected"),
     [
         (Member("x64", labels=X64), ("ubuntu-latest",), {"x64"}),
-        (Member("x64", labels=X64, version=6), ("ubuntu-latest",), {"x64"}),
         (Member("x64", labels=X64), ("depot-ubuntu-24.04-8",), {"x64"}),
         (Member("x64", labels=X64), ("blacksmith-4vcpu-ubuntu-2404-arm",), {"founder"}),
         (Member("x64", labels=X64), ("ubuntu-latest", "arm64"), {"founder"}),
         (Member("x64", labels=X64 - {"ubuntu-latest"}), ("ubuntu-latest",), {"founder"}),
         (Member("x64", labels=X64, slots=0), ("ubuntu-latest",), {"founder"}),
         (Member("x64", labels=X64, roles=("submit",)), ("ubuntu-latest",), {"founder"}),
-        (Member("x64", labels=X64 | {"ubicloud-arm"}, version=6), ("ubicloud-arm",), {"x64"}),
+        (Member("x64", labels=X64 | {"ubicloud-arm"}), ("ubicloud-arm",), {"x64"}),
     ],
 )
 def test_labels_select_the_architecture(other: Member, labels: tuple[str, ...], expected: set[str]) -> None:
@@ -67,7 +66,6 @@ def test_the_owner_can_set_an_x64_label_on_another_architecture() -> None:
     ("founder", "expected"),
     [
         (Member("founder", labels=X64), "founder"),
-        (Member("founder", labels=X64, version=6), "founder"),
         (Member("founder", labels=X64, slots=0), "arm"),
         (Member("founder", labels=ARM), "arm"),
     ],

@@ -9,7 +9,7 @@ import pytest
 from coterie.node.peer.peer import Peer
 from coterie_protocols.clock.decisions import SetVoters
 from coterie_protocols.clock.ops import SERVER_ROLES, Role, SetRoles
-from coterie_protocols.sync.messages import PEOPLE_VERSION
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN
 from simulation.deployments import build_submit
 from simulation.faults import Crash, LoseTail, Partition, Pause
 from simulation.runner import Work
@@ -140,7 +140,7 @@ def test_an_admins_choice_outlasts_a_concurrent_automatic_one() -> None:
 def test_random_changes_of_roles_and_voters_keep_all_guarantees(seed: int) -> None:
     rng = Random(f"{seed}/servers")
     servers = [replace(server, joins_at_s=rng.uniform(0, 40)) for server in SERVERS]
-    members = [FOUNDER, ADMIN, replace(LAPTOP, version=PEOPLE_VERSION), *servers]
+    members = [FOUNDER, ADMIN, replace(LAPTOP, version=MEMBER_VERSION_MIN), *servers]
     names = [member.name for member in members]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=3.0)), members, random_faults(rng, names))
     peers = [machine.peer_id for machine in swarm.machines.values()]

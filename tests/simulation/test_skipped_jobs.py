@@ -15,7 +15,6 @@ from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.claims.conditions import EVALUATION_RETRY_S, Conditions
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.sync.messages import PEOPLE_VERSION
 from simulation.deployments import BUILD, DEPLOY, build_submit
 from simulation.faults import Crash, Fault
 from simulation.runner import FakeRunner, Work
@@ -26,22 +25,9 @@ from support.nightly import mark_nightly
 
 Condition = Callable[[str, StartTask], bool]
 MEMBERS = tuple(Member(name, labels=frozenset({name})) for name in NAMES)
-WITH_OLD_RELEASE = (*MEMBERS[:2], Member("c", version=PEOPLE_VERSION))
 GUARDED = replace(DEPLOY, conditional=True, group=None, needs=())
 REPORT = TaskSpec("report", "report", ("deploy",), (), conditional=True)
 NO_QUORUM = (Crash("founder", START_S - 1, 60), Crash("c", START_S - 1, 60))
-
-
-@pytest.fixture(autouse=True)
-def old_releases_evaluate_only_under_a_grant(monkeypatch: pytest.MonkeyPatch) -> None:
-    may_run = Conditions._may_run
-
-    def may_evaluate(conditions: Conditions, *arguments: object) -> bool:
-        candidates = conditions.candidates
-        is_old = candidates.state.members[candidates.me].version == PEOPLE_VERSION
-        return not is_old and may_run(conditions, *arguments)
-
-    monkeypatch.setattr(Conditions, "_may_run", may_evaluate)
 
 
 def simulate(
@@ -68,9 +54,8 @@ def count_grants(swarm: Swarm) -> int:
     return sum(isinstance(op, Decision) and isinstance(op.value, Grant) for op in ops)
 
 
-@pytest.mark.parametrize("members", [MEMBERS, WITH_OLD_RELEASE], ids=["current", "mixed"])
 @pytest.mark.parametrize("guarantee", ["normal", "at-most-once"])
-def test_a_false_condition_needs_no_quorum(guarantee: str, members: Sequence[Member]) -> None:
+def test_a_false_condition_needs_no_quorum(guarantee: str) -> None:
     async def scenario(swarm: Swarm) -> None:
         run = await submit(swarm, "b", replace(GUARDED, protected=guarantee == "normal"), guarantee=guarantee)
         await swarm.until(30)
@@ -81,7 +66,7 @@ def test_a_false_condition_needs_no_quorum(guarantee: str, members: Sequence[Mem
         assert not swarm.journal.attempts
         assert not count_grants(swarm)
 
-    simulate(scenario, lambda *_: False, *NO_QUORUM, members=members)
+    simulate(scenario, lambda *_: False, *NO_QUORUM)
 
 
 def test_a_placeholder_of_an_at_most_once_run_needs_no_other_machine() -> None:
@@ -108,9 +93,8 @@ def test_a_true_condition_waits_without_an_attempt() -> None:
     simulate(scenario, lambda *_: True, *NO_QUORUM)
 
 
-@pytest.mark.parametrize("members", [MEMBERS, WITH_OLD_RELEASE], ids=["current", "mixed"])
 @pytest.mark.parametrize("holds_in_majority", [True, False])
-def test_the_quorum_prevails_if_two_sides_disagree(holds_in_majority: bool, members: Sequence[Member]) -> None:
+def test_the_quorum_prevails_if_two_sides_disagree(holds_in_majority: bool) -> None:
     async def scenario(swarm: Swarm) -> None:
         run = await submit(swarm, "b", BUILD, replace(GUARDED, needs=("build",)), REPORT)
         await swarm.until(75)
@@ -121,7 +105,7 @@ def test_the_quorum_prevails_if_two_sides_disagree(holds_in_majority: bool, memb
         assert len(swarm.journal.of(run, "deploy")) == holds_in_majority
 
     partition = isolate("b", START_S + 1, 80)
-    simulate(scenario, lambda machine, _: (machine != "b") == holds_in_majority, partition, members=members)
+    simulate(scenario, lambda machine, _: (machine != "b") == holds_in_majority, partition)
 
 
 def test_a_skip_is_discarded_if_its_inputs_change() -> None:
@@ -191,7 +175,7 @@ def test_random_conditions_keep_all_guarantees(seed: int) -> None:
 
     rng = Random(f"{seed}/conditions")
     work = Work(median_s=3.0, fail_share=0.1, condition=condition)
-    swarm = Swarm(SwarmSettings(seed=seed, work=work), WITH_OLD_RELEASE, random_faults(rng, NAMES))
+    swarm = Swarm(SwarmSettings(seed=seed, work=work), MEMBERS, random_faults(rng, NAMES))
     deploy = replace(DEPLOY, conditional=True)
     matrix = [replace(GUARDED, id=f"deploy ({index})", needs=("build",), protected=index > 0) for index in range(3)]
 

@@ -5,19 +5,12 @@ from dataclasses import replace
 import pytest
 import trio
 
-from coterie.cluster.repository_records import save_repository, update_notes
-from coterie.cluster.singleton_tasks import ClusterSingletonTasks
+from coterie.cluster.repository_records import save_repository
 from coterie.forge.reporting.commit_runs import Commit
-from coterie.forge.reporting.duties import RepositoryDuty
 from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, RETRY_S_MAX, Reconciler
 from coterie.forge.reporting.reporter import IDLE_INTERVAL_S, RECENT_MS, TICK_S, CommitReporter
-from coterie.forge.sync.added_poller import POLLERS, READY
-from coterie.node.peer.peer import Peer
-from coterie_protocols.scheduling.repositories import build_topic
-from coterie_protocols.sync.messages import FINALITY_VERSION
 from simulation.checkers import CheckFailed
 from simulation.statuses import (
-    MEMBERS,
     REFUSED,
     REPOSITORY,
     SILENT,
@@ -26,7 +19,7 @@ from simulation.statuses import (
     pause_reporter,
     simulate_statuses,
 )
-from simulation.swarm import Member, Swarm
+from simulation.swarm import Swarm
 from support.nightly import mark_nightly
 
 
@@ -259,50 +252,3 @@ def test_finished_statuses_are_replaced_without_that_rule(monkeypatch: pytest.Mo
     monkeypatch.setattr(CommitReporter, "_is_current", True)
     with pytest.raises(CheckFailed, match="a finished status was replaced"):
         return_with_an_old_clock()
-
-
-def test_an_older_member_keeps_reporting_alone_until_it_loses_the_forge() -> None:
-    world = ReportingSwarm(0, (*MEMBERS[:2], Member("old", slots=0, version=FINALITY_VERSION)))
-    old, topic = world.swarm.machines["old"], build_topic(REPOSITORY.id, POLLERS)
-
-    async def hold_task(peer: Peer) -> None:
-        await trio.sleep(1)
-        await update_notes(peer.node, topic, {old.peer_id: READY})
-        async with ClusterSingletonTasks(peer, old.files).hold(RepositoryDuty(peer.node, REPOSITORY.id).name):
-            await trio.sleep_forever()
-
-    async def scene(_: Swarm) -> None:
-        await world.add_repository()
-        world.push()
-        await trio.sleep(40)
-        assert world.forge.requests == []
-        assert old.peer is not None
-        await update_notes(old.peer.node, topic, {old.peer_id: "cannot reach the forge"})
-        await world.check_convergence()
-
-    old.companions.append(hold_task)
-    world.swarm.run(scene)
-
-
-def test_a_reporter_keeps_older_members_from_reporting() -> None:
-    world = ReportingSwarm(0, (*MEMBERS[:2], Member("old", slots=0, version=FINALITY_VERSION)))
-    old = world.swarm.machines["old"]
-
-    async def scene(_: Swarm) -> None:
-        await world.add_repository()
-        assert old.peer is not None
-        await update_notes(old.peer.node, build_topic(REPOSITORY.id, POLLERS), {old.peer_id: READY})
-        world.push()
-        await world.check_convergence()
-        tasks, name = ClusterSingletonTasks(old.peer, old.files), RepositoryDuty(old.peer.node, REPOSITORY.id).name
-        with trio.move_on_after(20):
-            async with tasks.hold(name):
-                pytest.fail("both members report")
-        world.forge.outages["a"] = 403
-        world.push()
-        with trio.fail_after(30):
-            async with tasks.hold(name):
-                await trio.sleep(5)
-                assert not world.reporters["a"].is_active
-
-    world.swarm.run(scene)

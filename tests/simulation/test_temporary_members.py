@@ -7,8 +7,9 @@ import pytest
 
 from coterie_protocols.clock.ops import Remove
 from coterie_protocols.errors import UserError
+from coterie_protocols.replica.members import join_checker
 from coterie_protocols.replica.members.temporary_removal import ABSENCE_S
-from coterie_protocols.sync.messages import STATE_VERSION, TEMPORARY_VERSION
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN
 from simulation.faults import Crash, Partition, Pause
 from simulation.scenario import random_faults
 from simulation.swarm import Member, Swarm
@@ -85,21 +86,28 @@ def test_the_only_voter_starts_counting_again_when_it_wakes() -> None:
     )
 
 
-def test_one_of_two_admins_removes_it_and_it_holds_back_no_feature_meanwhile() -> None:
+def test_one_of_two_admins_removes_it_and_it_holds_back_no_work_meanwhile() -> None:
     async def scenario(swarm: Swarm) -> None:
         members = swarm.machines["founder"].replica.members
-        assert members.find_older_than(TEMPORARY_VERSION)
+        assert members.outdated
         await swarm.until(70)
-        assert not members.find_older_than(TEMPORARY_VERSION)
+        assert not members.outdated
         await swarm.until(ABSENCE_S + 100)
         assert list_members(swarm, "admin") == {"founder", "admin"}
         assert count_ops(swarm, Remove) == 1
 
     [spot] = build_spots(1)
-    simulate(scenario, Crash("spot0", 30, FOREVER_S), members=[FOUNDER, ADMIN, replace(spot, version=STATE_VERSION)])
+    simulate(
+        scenario,
+        Crash("spot0", 30, FOREVER_S),
+        members=[FOUNDER, ADMIN, replace(spot, version=MEMBER_VERSION_MIN - 1)],
+        acquainted=True,
+    )
 
 
-def test_the_voters_are_named_when_an_older_member_joins() -> None:
+def test_the_voters_are_named_when_an_older_member_joins(monkeypatch) -> None:
+    monkeypatch.setattr(join_checker, "MEMBER_VERSION_MIN", 1)  # as release 0.7.0 would admit it
+
     async def scenario(swarm: Swarm) -> None:
         await swarm.until(35)
         assert not swarm.machines["founder"].replica.finality.has_named_voters
@@ -107,7 +115,7 @@ def test_the_voters_are_named_when_an_older_member_joins() -> None:
         assert swarm.machines["old"].replica.finality.has_named_voters
         assert get_voters(swarm, "old") == {"founder", "old"}
 
-    old = Member("old", version=STATE_VERSION, joins_at_s=40)
+    old = Member("old", version=MEMBER_VERSION_MIN - 1, joins_at_s=40)
     simulate(scenario, members=[FOUNDER, *build_spots(1), old], acquainted=False)
 
 

@@ -25,7 +25,7 @@ from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, decode_frame_untrusted
-from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, Announcement, Events, Message
+from coterie_protocols.sync.messages import VERSION, Announcement, Events, Message
 from protocols.builders import EventBuilder, key
 from simulation.launcher import build_launcher
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas
@@ -212,7 +212,7 @@ class PeerHarness:
         blobs: Blobs | None = None,
         logs: Logs | None = None,
         runner: Runner | None = None,
-        version: int = HORIZON_PARTS_VERSION,
+        version: int = VERSION,
     ) -> None:
         self.author = author or EventBuilder()
         self.key = key(number)

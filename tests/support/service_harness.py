@@ -23,7 +23,7 @@ from coterie.node.store.blobs import BlobStore
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.settings import SchedulerSettings
-from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
+from coterie_protocols.sync.messages import VERSION
 from protocols.builders import EventBuilder, key
 from support.peer_harness import PeerHarness
 from support.runner_harness import NO_SERVICES
@@ -54,7 +54,7 @@ class ServiceHarness:
         number: int = 1,
         slots: int = 1,
         labels: tuple[str, ...] = ("ubuntu-latest",),
-        version: int = HORIZON_PARTS_VERSION,
+        version: int = VERSION,
         runs_steps: bool = False,
     ) -> None:
         """With `runs_steps`, jobs are really executed, without a sandbox."""

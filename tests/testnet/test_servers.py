@@ -1,6 +1,5 @@
-"""Servers among real daemons, one of which runs release 0.4.0 if `OLD_RELEASE_PYTHON` names its interpreter."""
+"""Servers among real daemons."""
 
-import os
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -9,7 +8,6 @@ import pytest
 from coterie.app.init_and_join import init_coterie
 from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, run_coterie, until
 
-OLD_PYTHON = Path(path) if (path := os.environ.get("OLD_RELEASE_PYTHON")) else None
 OFFLINE = {"public_network": False, "local_discovery": False, "port_mapping": False}
 DEPLOY = "on: push\njobs: {ship: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n"
 
@@ -25,14 +23,14 @@ def wait_for_voters(daemon: DaemonProcess, *expected: str) -> None:
 @pytest.mark.daemons
 @pytest.mark.nightly
 def test_all_releases_agree_that_the_servers_vote(tmp_path: Path) -> None:
-    def join(name: str, *options: str, python: Path | None = None) -> tuple[DaemonProcess, str]:
+    def join(name: str, *options: str) -> tuple[DaemonProcess, str]:
         token = office.run_command("invite", *options).stdout.strip()
         joined = run_coterie("join", token, "--name", name, "--data-dir", tmp_path / name, home=tmp_path)
         assert joined.code == 0, joined.stderr
-        return start(name, python), joined.stderr
+        return start(name), joined.stderr
 
-    def start(name: str, python: Path | None = None) -> DaemonProcess:
-        daemon = DaemonProcess(tmp_path / name, settings=OFFLINE, python=python)
+    def start(name: str) -> DaemonProcess:
+        daemon = DaemonProcess(tmp_path / name, settings=OFFLINE)
         stack.enter_context(kill_on_exit(daemon))
         daemon.start().wait_until_ready()
         return daemon
@@ -43,7 +41,7 @@ def test_all_releases_agree_that_the_servers_vote(tmp_path: Path) -> None:
         office = start("office")
         assert "coterie voters set office" in office.run_command("peer", "role", "office", "server").stderr
         office.run_command("invite", "--server", "--uses", "2").assert_error(2, "one machine")
-        laptop, _ = join("laptop", python=OLD_PYTHON)
+        laptop, _ = join("laptop")
         second, message = join("second", "--server")
         assert "becomes a server when an admin's machine is next online" in message
         third, _ = join("third", "--server")
@@ -56,7 +54,6 @@ def test_all_releases_agree_that_the_servers_vote(tmp_path: Path) -> None:
         members = {member["name"]: member for member in office.client.members()["members"]}
         assert members["third"]["roles"] == ["server", "submit", "vouch", "work"]
         assert not any("server" in label for label in members["third"]["labels"])
-        assert (members["laptop"]["version"] == "0.4") == (OLD_PYTHON is not None)
         assert office.run_command("peer", "list").stdout.count(", server") == 3
 
         office.kill()
@@ -64,6 +61,6 @@ def test_all_releases_agree_that_the_servers_vote(tmp_path: Path) -> None:
         assert second.run_command("watch", submitted.stdout.strip(), "--final").code == 0
 
         third.stop()  # a downgrade needs no backup
-        third = start("third", OLD_PYTHON)
+        third = start("third")
         wait_for_voters(third, "office", "second", "third")
         third.assert_store_valid()

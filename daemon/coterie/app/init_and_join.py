@@ -43,7 +43,7 @@ from coterie_protocols.membership.invitation import (
     invitation_to_text,
 )
 from coterie_protocols.merkle_clock import MerkleClock
-from coterie_protocols.sync.messages import VERSION
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN, VERSION
 
 NEW_INVITATION_HINT: Final = "ask an admin for a new one: coterie invite"
 
@@ -127,6 +127,8 @@ def _reject_repeated_join(data_dir: Path, certificate: Certificate) -> None:
     membership = read_membership(data_dir, load_identity(data_dir / IDENTITY_FILE))
     entry_op = membership.events[-1].ops[0]
     if not membership.is_admitted and isinstance(entry_op, Join) and entry_op.certificate.invite == certificate.invite:
+        if entry_op.version < MEMBER_VERSION_MIN:
+            return  # members refuse the entry that an outdated release has signed, so it needs a new one
         raise UserError("this machine has already accepted this invitation", "continue with: coterie up")
     if membership.is_admitted and membership.coterie == certificate.coterie:
         raise UserError(

@@ -27,7 +27,6 @@ from coterie.cluster.debugging.tunnels import SHELL_SERVICE, ShellTunnels
 from coterie.cluster.diagnosis.authority import name_requesters, read_trigger
 from coterie.cluster.incidents import check_machines
 from coterie.cluster.members.membership import MembershipService
-from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.repair.departures import Departures
@@ -142,7 +141,6 @@ def build_services(
     splitter, refresh = Splitter(node, components.blobs, blob_fetcher), repositories.refresher.refresh
     launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, refresh, splitter)
     manual = ManualTriggers(node, registered, components.blobs, key, repositories.dispatcher)
-    older_releases = OldReleaseTracker(node, components.store)
     shared_store = SharedStore(node, key)
     tasks = TaskService(peer, components.blobs, blob_fetcher)
     job_api = JobApiServer(tasks, lambda: components.submitters.policy)
@@ -228,7 +226,6 @@ def build_services(
             key,
             settings.data_dir,
             daemon.invite,
-            older_releases,
             partial(describe_credential, shared_repositories),
             Departures(node, repairer, files),
         ),
@@ -252,7 +249,6 @@ def build_services(
         job_api.run,
         paused_jobs.run,
         partial(components.quotas.report_changes, peer.deliver, node.members.get_name),
-        older_releases.run,
         SecretResealer(node, components.blobs, key).run,
         partial(shared_store.reseal_forever, node),
         partial(given.reseal_forever, node),

@@ -11,7 +11,7 @@ from typing import Final, Literal, cast, get_args
 import trio
 
 from coterie.cluster.debugging.pause_views import list_pauses
-from coterie.cluster.diagnosis.authority import describe_unsafe_members, read_trigger, read_undeclared_trigger
+from coterie.cluster.diagnosis.authority import read_trigger, read_undeclared_trigger
 from coterie.cluster.diagnosis.internals import ClockLogView, RankingView, build_clock_log, build_ranking
 from coterie.cluster.diagnosis.voter_risks import find_voter_risk
 from coterie.cluster.interface import ArtifactSource, MapSummary, Values
@@ -23,7 +23,7 @@ from coterie.cluster.members.invitations import (
     parse_contact,
     select_contacts,
 )
-from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
+from coterie.cluster.members.lagging_members import describe_pruning_blocker
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.feature_stores import FeatureStore
@@ -71,7 +71,6 @@ from coterie_protocols.resources import NO_RESOURCES
 from coterie_protocols.results import escape_cancel_reason
 from coterie_protocols.scheduling.claims.workers import is_for_workers, is_user_task
 from coterie_protocols.scheduling.runs.run import Run, RunStatus
-from coterie_protocols.sync.messages import LIMITED_HISTORY_VERSION, PACKED_TREES_VERSION
 
 CANDIDATES_SHOWN_MAX: Final = 5
 INVITE_VALID_S_MAX: Final = 366 * 24 * 3600.0
@@ -124,7 +123,7 @@ class DaemonService:
         """Return a summary of the daemon's state."""
         replica = self._replica
         statuses = [replica.runs.get_status(run) for run in replica.runs.workflow_runs]
-        risk = find_voter_risk(replica)
+        risk, hold = find_voter_risk(replica), replica.members.explain_hold()
         return StatusView(
             peer=replica.me,
             name=self.name,
@@ -165,7 +164,7 @@ class DaemonService:
             workers=self.peer.workers.count(),
             duties=self.peer.workers.list_singletons(),
             dashboard=self.get_dashboard_address(),
-            outdated=tuple(describe_outdated_members(replica).values()),
+            outdated=(hold.describe(),) if hold else (),
             voters=tuple(map(replica.members.get_name, replica.finality.voters)),
             missing_voters=tuple(map(replica.members.get_name, replica.finality.missing_voters)),
             voters_warning=risk.warning,
@@ -173,9 +172,6 @@ class DaemonService:
             is_synced=replica.finality.is_synced,
             pauses=tuple(view for _, view in list_pauses(replica)),
             to_upgrade=tuple(map(replica.members.get_name, replica.members.outdated)),
-            accepts_packed_trees=not replica.members.find_older_than(PACKED_TREES_VERSION),
-            accepts_limited_history=not replica.members.find_older_than(LIMITED_HISTORY_VERSION),
-            unsafe_members=describe_unsafe_members(replica) if any(replica.coterie.repositories) else "",
             old_runs=describe_pruning_blocker(replica) or "",
         )
 

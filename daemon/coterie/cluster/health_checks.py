@@ -12,7 +12,6 @@ from coterie.cluster.diagnosis.approvers import (
     has_former_approver,
     select_remaining_approvers,
 )
-from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT, describe_ignored_patterns
 from coterie.cluster.interface import Daemon
 from coterie.cluster.members.views import MemberView
 from coterie.cluster.secrets.protection import is_restrictive
@@ -23,7 +22,6 @@ from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.formats.findings import group_findings, identify_cause
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
-from coterie.formats.releases import RELEASES_WITHOUT_QUEUE
 from coterie.node.network.addresses import is_loopback
 from coterie.node.network.path_advice import RELAY_HINT, Member
 from coterie.node.network.report import NetworkReport
@@ -32,6 +30,8 @@ from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT
 from coterie.sandbox.isolation.strict import UNTRUSTED_DECLINED
 from coterie.system.locations import TESTNET_NAME
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
+from coterie_protocols.scheduling.versions import name_release
+from coterie_protocols.sync.messages import FORMATS_VERSION, MEMBER_VERSION_MIN
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE
 
 SINGLE_MACHINE = "single machine"
@@ -85,11 +85,8 @@ class HealthChecks:
             yield CheckView("members", "fail", status.unverified_removal, "for the steps, run: coterie recovery status")
         else:
             yield check_members(members)
-            yield from check_releases(members)
+            yield from check_releases(status, members)
             yield from check_voters(status)
-        if status.unsafe_members:
-            fix = "upgrade them, or remove their `work` and `submit` roles"
-            yield CheckView("untrusted code", "warn", status.unsafe_members, fix)
         yield from check_time_sync(members)
         if self.triggers is not None:
             yield from self._check_secrets(self.triggers)
@@ -132,8 +129,6 @@ class HealthChecks:
                 yield CheckView("environment rules", "fail", message, sharing.advise_sharing(repository, name))
             for problem, fix in sharing.explain_closed_environments():
                 yield CheckView("environment rules", "fail", problem, fix)
-        for message in dict.fromkeys(f"{item.name}: {warning}" for item in rules for warning in item.warnings):
-            yield CheckView("older members", "warn", message, OLDER_MEMBERS_HINT)
         roles = {(member.peer, role) for member in members for role in member.roles}
         orphaned = {
             item.name
@@ -164,7 +159,7 @@ class HealthChecks:
             yield CheckView("environments", "warn", message, fix)
 
     def _check_patterns(self) -> Iterator[CheckView]:
-        """Name the entries that only look as if they applied to a pattern, and the members that ignore patterns."""
+        """Name the entries that only look as if they applied to a pattern."""
         entries: dict[str, Sequence[ValueView | EnvironmentView]] = {
             "secret": self.daemon.get_value_store("secrets").list(),
             "variable": self.daemon.get_value_store("variables").list(),
@@ -180,12 +175,6 @@ class HealthChecks:
                 )
                 fix = f"repeat `coterie {kind} set` with --repository 'HOST/OWNER/*', or run `coterie {kind} remove`"
                 yield CheckView("patterns", "warn", message, fix)
-        sharing = self.sharing  # shared rules have warnings of their own
-        if sharing and any(
-            item.is_pattern for item in (*sharing.list_values("secret"), *sharing.list_values("variable"))
-        ):
-            for message in describe_ignored_patterns(sharing.node):
-                yield CheckView("older members", "warn", message, OLDER_MEMBERS_HINT)
 
     def _check_secrets(self, triggers: TriggerServices) -> Iterator[CheckView]:
         """Warn about secrets that are not bound to a repository.
@@ -301,22 +290,24 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
     return CheckView("members", "ok", message if others else "no other machines; add one with `coterie invite`")
 
 
-def check_releases(members: Sequence[MemberView]) -> Iterator[CheckView]:
-    """Name the machines that run jobs, but cannot help with this one's lists and maps."""
+def check_releases(status: StatusView, members: Sequence[MemberView]) -> Iterator[CheckView]:
+    """Name the machines that keep all work from starting, or else those that take no new commands, lists and maps."""
+    oldest = name_release(MEMBER_VERSION_MIN)
     workers = (member for member in _list_expected(members) if "work" in member.roles)
-    if older := [member.name for member in workers if member.version and member.version in RELEASES_WITHOUT_QUEUE]:
-        message = (
-            f"these machines cannot help with lists and maps, because they are before 0.7.0: {format_names(older)}"
+    if status.to_upgrade:
+        message = f"no work starts until these machines run {oldest} or later: {format_names(status.to_upgrade)}"
+        yield CheckView(
+            "releases", "fail", message, "run `coterie peer upgrade HOST...`, or `coterie peer remove NAME`"
         )
+    elif older := [member.name for member in workers if member.version == oldest]:
+        release = name_release(FORMATS_VERSION)
+        message = f"these machines take no new commands, lists or maps until they run {release}: {format_names(older)}"
         yield CheckView("releases", "warn", message, "run: coterie peer upgrade HOST...")
 
 
 def check_voters(status: StatusView) -> Iterator[CheckView]:
     """Report whether results can become final and protected jobs can start."""
-    if status.to_upgrade:
-        message = "results cannot become final, and jobs cannot be protected, while some machines run an older release"
-        yield CheckView("voters", "warn", message, f"upgrade or remove {format_names(status.to_upgrade)}")
-    elif status.lacks_history:
+    if status.lacks_history:
         message = "this machine has lost its history, so results stay provisional and protected jobs wait"
         yield CheckView("voters", "warn", message, "start the other machines, or run: coterie recovery status")
     elif status.missing_voters:

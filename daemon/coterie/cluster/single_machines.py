@@ -2,7 +2,7 @@
 
 import shlex
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 from coterie.cluster.health_checks import SINGLE_MACHINE, CheckView
 from coterie.formats.humanize import format_names
@@ -10,13 +10,8 @@ from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.sync.messages import SERVERS_VERSION
 
 _ADD_SERVER = "add a server with `coterie invite --server`"
-
-
-def describe_older_servers(names: Iterable[str]) -> str:
-    return f"{format_names(sorted(names))} cannot act as a server before release 0.5.0"
 
 
 def check_single_machines(
@@ -34,11 +29,6 @@ def check_single_machines(
     """
     members = replica.members
     servers = set(members.find_with_role("server"))
-    if older := servers.intersection(members.find_older_than(SERVERS_VERSION)):
-        yield CheckView(
-            "servers", "warn", describe_older_servers(map(members.get_name, older)), "upgrade Coterie there"
-        )
-        servers -= older
     polled, unshared = defaultdict[PeerId, list[str]](list), defaultdict[PeerId, list[str]](list)
     for repository, machines in pollers.items():
         is_shared = repository.id in shared_repositories

@@ -68,8 +68,8 @@ class StatusView:
     - `duties`: the singleton tasks that this machine holds.
     - `dashboard`: the address of the dashboard, while it is being served.
     - `twin`: another machine that uses this machine's key.
-    - `outdated`: a message for each member that needs a newer release.
-    - `unsafe_members`: a message about the older members that do not restrict untrusted code in a repository.
+    - `outdated`: a message that names the members whose release keeps all work from starting.
+    - `unsafe_members`: always empty.
     - `old_runs`: the reason why history pruning is blocked.
     - `is_excerpt`: whether older runs are still being synchronized.
     """
@@ -121,7 +121,7 @@ class StatusView:
     pauses: tuple[PauseView, ...] = ()
     """The paused jobs on all machines."""
     to_upgrade: tuple[str, ...] = ()
-    """The names of the members that must be upgraded before results can become final."""
+    """The names of the members that must be upgraded or removed before any work starts."""
     voters_warning: str = ""
     """Set if the quorum depends on machines that sleep. `voters_fix` has the remedy."""
     voters_fix: str = ""
@@ -129,10 +129,9 @@ class StatusView:
     """Whether this machine has had all events of another one at some time since the daemon started."""
     vanished: int = 0
     """How many of the `members` are temporary and offline."""
-    accepts_packed_trees: bool = False
-    """Whether the releases of all members allow a source tree whose files are only in its Git pack."""
-    accepts_limited_history: bool = False
-    """Whether they allow one with only a part of its Git history."""
+    accepts_packed_trees: bool = True
+    """Always true. Clients of release 0.7.0 choose the form of a source tree by this field and the next."""
+    accepts_limited_history: bool = True
     schema: Literal["coterie.status/1"] = "coterie.status/1"
 
 

@@ -19,7 +19,6 @@ from coterie.cluster.diagnosis.authority import (
     name_initiators,
 )
 from coterie.cluster.diagnosis.finality import explain_finality
-from coterie.cluster.diagnosis.rule_support import name_release
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.job_view_cache import JOBS_MIN, JobViewCache
 from coterie.cluster.members.views import CapacityView, GpuView, MemberView
@@ -48,6 +47,7 @@ from coterie_protocols.scheduling.lists.jobs import is_dispatcher, is_pilot
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.task import TaskView
+from coterie_protocols.scheduling.versions import name_release
 from coterie_protocols.sync.messages import DISK
 
 HEADS_SHOWN_MAX: Final = 64
@@ -113,7 +113,7 @@ def build_run_view(
         missing_voters=replica.finality.get_missing_voters(run),
         warnings=(
             *map(str, find_artifact_conflicts(run, replica.runs)),
-            *list_authority_warnings(replica, run, trigger),
+            *list_authority_warnings(replica, run),
         ),
         authority=explain_authority(replica, run, trigger),
         is_restricted=is_restricted(replica, run, trigger),

@@ -6,10 +6,9 @@ from typing import Final, Literal, cast, get_args
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.node.interface import Node
-from coterie_protocols.errors import NotAllowed, UserError
+from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.scheduling.runs.run import Run
-from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 Mode = Literal["run", "moved", "shadow", "off"]
 """A `moved` workflow runs like any other, but reports under the names that the forge's own Actions used."""
@@ -85,14 +84,6 @@ def list_interrupted(node: Node, repository_id: str) -> list[str]:
 
 def compute_digest(modes: Mapping[str, str]) -> str:
     return hashlib.sha256(repr(sorted(modes.items())).encode()).hexdigest()[:16] if modes else ""
-
-
-def require_support(node: Node) -> None:
-    """Raise UserError if a member would ignore the modes, and run every workflow."""
-    members = node.members
-    if older := members.find_older_than(TRANSITIONS_VERSION):
-        names = ", ".join(map(members.get_name, older))
-        raise UserError(f"these machines have an older release, which runs every workflow: {names}", "upgrade them")
 
 
 async def write_modes(node: Node, repository_id: str, modes: Mapping[str, str]) -> None:

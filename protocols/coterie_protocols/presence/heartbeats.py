@@ -15,7 +15,7 @@ from typing import Final
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.resources import Resources
-from coterie_protocols.sync.messages import HEARTBEATS_VERSION, Announcement, Heartbeat
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN, Announcement, Heartbeat
 
 DISK_TOLERANCE: Final = 0.05
 """The relative change of the free disk space that is not worth an announcement."""
@@ -57,7 +57,7 @@ def can_send_heartbeats(presence: Presence, members: Iterable[PeerId], connected
     return bool(connected_hash) and all(
         status.connected
         and status.announcement is not None
-        and status.announcement.version >= HEARTBEATS_VERSION
+        and status.announcement.version >= MEMBER_VERSION_MIN
         and status.announcement.connected_hash == connected_hash
         for status in statuses
     )
@@ -72,7 +72,7 @@ class RenewalWatch:
 
     def record(self, peer: PeerId, announcement: Announcement, now: float) -> None:
         """Record a new announcement, after which its sender may renew its claims with heartbeats."""
-        if announcement.claims and announcement.version >= HEARTBEATS_VERSION:
+        if announcement.claims:
             self._overdue_at[peer] = now + self._wait_s
         else:
             self._overdue_at.pop(peer, None)

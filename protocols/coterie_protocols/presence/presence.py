@@ -27,8 +27,6 @@ HEARTBEAT_TIMEOUT_INTERVALS: Final = 2.5
 """The number of announcement intervals without a heartbeat after which a peer is suspected."""
 BASE_INTERVAL_MEMBERS_MAX: Final = 64
 """The number of online members above which the heartbeat interval grows, to keep the load per peer constant."""
-VARIABLE_INTERVAL_VERSION: Final = 2
-"""The first announcement version whose senders honor `Announcement.every_s`."""
 
 
 class LocalHealth:
@@ -287,17 +285,8 @@ class Presence:
         return status.last_seen_at + max(self._alive_for_s, HEARTBEAT_TIMEOUT_INTERVALS * interval_s)
 
     def compute_interval_factor(self, peers: Iterable[PeerId]) -> float:
-        """Return the factor by which the heartbeat interval is extended in a large coterie.
-
-        The factor is 1 while any online member runs an older release, because that member would consider peers with a
-        longer interval offline.
-        """
-        announcements = [self._statuses[peer].announcement for peer in peers if self.is_alive(peer)]
-        if any(
-            announcement is None or announcement.version < VARIABLE_INTERVAL_VERSION for announcement in announcements
-        ):
-            return 1.0
-        return max(1.0, (len(announcements) + 1) / BASE_INTERVAL_MEMBERS_MAX)
+        """Return the factor by which the heartbeat interval is extended in a large coterie."""
+        return max(1.0, (sum(map(self.is_alive, peers)) + 1) / BASE_INTERVAL_MEMBERS_MAX)
 
     def _update_liveness(self, peer: PeerId, now: float) -> None:
         alive = self.is_alive(peer)

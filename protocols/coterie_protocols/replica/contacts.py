@@ -132,9 +132,8 @@ class Contacts:
         self.event_exchange.request_missing_heads(message.heads, peer, reaction)
 
     def _record_time(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
-        """Record the sender's system time. An older release reveals it only in the events that it announces."""
-        event_times = (event.header.time_ms for event in reversed(reaction.received) if event.header.author == peer)
-        if time_ms := message.time_ms or next(event_times, 0):
+        """Record the sender's system time."""
+        if time_ms := message.time_ms:
             self.presence.get_status(peer).clock_skew_ms = time_ms - reaction.now.wall_ms
             self.presence.clocks.record(peer, time_ms, reaction.now.monotonic)
 

@@ -36,7 +36,6 @@ from typing import Final
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import ShortFrontier, shorten_frontier
-from coterie_protocols.clock.ops import HorizonPart
 from coterie_protocols.effects import Send, SendClockChunk, SendEvents
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -48,8 +47,6 @@ from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
     CHECKPOINTS_PER_FRAME_MAX,
-    CHECKPOINTS_VERSION,
-    HORIZON_PARTS_VERSION,
     ClockChunkRequest,
     EventsPruned,
     JoinRejected,
@@ -57,10 +54,6 @@ from coterie_protocols.sync.messages import (
     SyncRequest,
 )
 from coterie_protocols.sync.sync import StartupRecovery, SyncScheduler, build_sync_response
-
-RELEASE_TOO_OLD: Final = (
-    "the other machines have pruned old history that this release of Coterie needs; upgrade Coterie on this machine"
-)
 
 NO_EFFECTIVE_CHECKPOINT: Final = (
     "the pruned history has no valid checkpoint; this is fixed automatically once an admin's machine is online"
@@ -242,17 +235,10 @@ class EventExchange:
     def _send_checkpoints(self, peer: PeerId, reaction: Reaction) -> bool:
         """Send our applied checkpoints to a peer that lacks pruned events.
 
-        Return False and send a rejection instead if the peer does not support the checkpoints, or if no checkpoint is
-        effective.
+        Return False and send a rejection instead if no checkpoint is effective.
         """
-        announcement = self._presence.get_status(peer).announcement
         events = map(self._clock.load_event, self._state.get_effective_checkpoints(CHECKPOINTS_PER_FRAME_MAX))
         checkpoint_events = [event for event in events if event is not None]
-        in_parts = any(isinstance(op, HorizonPart) for event in checkpoint_events for op in event.ops)
-        required_version = HORIZON_PARTS_VERSION if in_parts else CHECKPOINTS_VERSION
-        if announcement is not None and announcement.version < required_version:
-            reaction.effects.append(Send(peer, encode_message(JoinRejected(RELEASE_TOO_OLD))))
-            return False
         if not checkpoint_events:
             reaction.effects.append(Send(peer, encode_message(JoinRejected(NO_EFFECTIVE_CHECKPOINT))))
             return False

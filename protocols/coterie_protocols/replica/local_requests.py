@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from math import inf
 from typing import Final, assert_never
 
 from coterie_protocols.clock.event import PARENTS_MAX, Event
@@ -31,10 +32,9 @@ from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.finality.finalizer import Finalizer
 from coterie_protocols.replica.members.member_requests import MemberRequest, MemberRequests
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.authority.approval import format_decision
 from coterie_protocols.scheduling.authority.permissions import may_change
-from coterie_protocols.scheduling.authority.vouching import may_vouch
+from coterie_protocols.scheduling.authority.vouching import may_vouch, require_voucher
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.finality.chains import OutdatedTransition
 from coterie_protocols.scheduling.named_state.addresses import STATE_TOPIC_PREFIX, may_write_state
@@ -45,6 +45,7 @@ from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.tasks.task_results import build_result_ops
 from coterie_protocols.scheduling.triggers.workflow_starter import WorkflowStarter
+from coterie_protocols.scheduling.versions import OnHold
 from coterie_protocols.stimuli import (
     ApprovalDecided,
     DrainRequested,
@@ -61,6 +62,8 @@ from coterie_protocols.stimuli import (
 )
 
 QUEUED_REQUESTS_MAX: Final = 256
+MEETING_S_MAX: Final = 10.0
+"""For this long after the start, a request waits for members that may have been upgraded while this peer was down."""
 
 RequestOp = Submit | Cancel | Register | Unregister | Note | Saved
 UserRequest = (
@@ -90,7 +93,6 @@ class LocalRequests:
         members: MemberRequests,
         drain: DrainController,
         finalizer: Finalizer,
-        versions: MemberVersions,
     ) -> None:
         self._me = me
         self._state = state
@@ -100,8 +102,15 @@ class LocalRequests:
         self._members = members
         self._drain = drain
         self._finalizer = finalizer
-        self._versions = versions
         self._queued: list[LocalRequest] = []
+        self._meeting_until = -inf
+
+    def start(self, now: float) -> None:
+        self._meeting_until = now + MEETING_S_MAX
+
+    def deadline(self) -> float:
+        """Return when the requests that wait for outdated members are refused. Valid only after recovery."""
+        return self._meeting_until if self._queued else inf
 
     def enqueue(self, request: LocalRequest, reaction: Reaction) -> None:
         """Queue a request, or reject it if the queue is full.
@@ -128,7 +137,19 @@ class LocalRequests:
         try:
             self._record(request, reaction)
         except UserError as error:
-            reaction.effects.append(Reply(request.request, None, error))
+            if isinstance(error, OnHold) and self._may_be_stale(reaction.now.monotonic):
+                self.enqueue(request, reaction)
+            else:
+                reaction.effects.append(Reply(request.request, None, error))
+
+    def _may_be_stale(self, now: float) -> bool:
+        """Return whether the hold rests only on recorded versions, which an announcement may be about to correct."""
+        outdated, presence = self._scheduler.versions.find_outdated(), self._scheduler.presence
+        return now < self._meeting_until and not any(presence.get_status(peer).announcement for peer in outdated)
+
+    def _require_no_hold(self) -> None:
+        if hold := self._scheduler.versions.explain_hold(self._scheduler.get_name):
+            raise hold
 
     def _record(self, request: UserRequest, reaction: Reaction) -> None:
         if isinstance(request, ApprovalDecided):
@@ -168,8 +189,10 @@ class LocalRequests:
         reaction.effects.append(Reply(request.request, run))
 
     def _check(self, op: RequestOp | Observe) -> None:
+        if isinstance(op, Submit | Register):
+            self._require_no_hold()
         if isinstance(op, Submit | Cancel) and op.person is not None:
-            self._versions.require_voucher()
+            require_voucher(self._me, self._state.authority)
         _check(op, self._me, self._state, self._scheduler.get_name)
 
     def _record_transitions(self, request: TransitionsObserved, reaction: Reaction) -> None:
@@ -226,8 +249,9 @@ class LocalRequests:
 
     def _record_approval(self, request: ApprovalDecided, reaction: Reaction) -> None:
         """Claim a task that is waiting for approval, either to run its job or to record the rejection."""
+        self._require_no_hold()
         if request.person is not None:
-            self._versions.require_voucher()
+            require_voucher(self._me, self._state.authority)
             _require_valid(Cancel(request.run, "", person=request.person))  # the result must be able to name the person
         claim = self._scheduler.claimer.approve(request)
         self._event_log.write_event((fit_to_limits(claim),), reaction)

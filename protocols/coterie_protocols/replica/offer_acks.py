@@ -16,7 +16,7 @@ from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.router import DIRECT_ONLY_S, QUERY_INTERVAL_S, Router
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.claim_acks import ACK_WAIT_S_MAX
-from coterie_protocols.sync.messages import ANNOUNCED_ENVELOPES_MAX, FINALITY_VERSION, OfferAck, OfferQuery
+from coterie_protocols.sync.messages import ANNOUNCED_ENVELOPES_MAX, OfferAck, OfferQuery
 
 FIRST_CONTACT_S_MAX: Final = 3.0
 """A member from which nothing has arrived this long after the first query is declared offline."""
@@ -95,9 +95,7 @@ class OfferAcks:
 
     def _keep_waiting(self, peer: PeerId, wait: _AwaitedMember, now: float) -> bool:
         presence = self.router.presence
-        announcement = presence.get_status(peer).announcement
-        is_outdated = announcement is not None and announcement.version < FINALITY_VERSION
-        if is_outdated or not self.candidates.state.authority.has_role(peer, "work"):
+        if not self.candidates.state.authority.has_role(peer, "work"):
             return False
         if wait.seq is not None and self.clock.get_log_length(peer) >= wait.seq:
             return False

@@ -82,13 +82,13 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.queries.transitions import TransitionQueries
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.replica.settings import ReplicaSettings
-from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.blob_replication import BlobReplication
 from coterie_protocols.scheduling.runs.idle_runs import IdleRunCanceller
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.triggers.workflow_starter import TRIGGER_AGE_MS_MAX, WorkflowStarter
+from coterie_protocols.scheduling.versions import MemberVersions
 from coterie_protocols.stimuli import (
     AddressesChanged,
     ApprovalDecided,
@@ -131,7 +131,6 @@ from coterie_protocols.sync.message_encoding import (
     encode_message,
 )
 from coterie_protocols.sync.messages import (
-    RUNNER_LABELS_VERSION,
     hash_connected_members,
 )
 from coterie_protocols.sync.peer_exchange import PeerExchange
@@ -167,7 +166,7 @@ class Replica:
         self.presence = Presence(HEARTBEAT_TIMEOUT_INTERVALS * settings.presence_interval_s, suspicions)
         self._versions = MemberVersions(self.me, settings.version, self.state, self.presence)
         self.scheduler = Scheduler(
-            self.me, settings.scheduler, self.state, self.presence, self._versions.can_confirm, settings.name
+            self.me, settings.scheduler, self.state, self.presence, self._versions, settings.name
         )
         self.starter = WorkflowStarter(self.me, self.state, self.presence, self.scheduler.candidates)
         self.sync = SyncScheduler(settings.sync_timeout_s, settings.anti_entropy_interval_s, rng)
@@ -190,6 +189,7 @@ class Replica:
         self.announcer.get_interval_factor = lambda: self.presence.compute_interval_factor(self.state.members)
         self.peer_exchange = PeerExchange(key)
         self._due = float("inf")
+        self._was_on_hold = False
         self._recovery = StartupRecovery(settings.recover_timeout_s)
         self._idle_runs = IdleRunCanceller(self.scheduler)
         self._credentials = Credentials(self.me, self.state)
@@ -225,7 +225,6 @@ class Replica:
             key,
             self.clock,
             self.scheduler,
-            self._versions,
             self._event_log,
             self._recovery,
             self._event_exchange.request_events,
@@ -243,7 +242,6 @@ class Replica:
             members,
             self._drain,
             self._finalizer,
-            self._versions,
         )
         self._state_transfer = StateTransfer(
             self.clock,
@@ -297,10 +295,10 @@ class Replica:
         )
         self.runs = RunQueries(self.state, self.scheduler)
         self.members = MemberQueries(
-            self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials, self._versions
+            self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials
         )
         self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.issuer_key)
-        self.transitions = TransitionQueries(self.state, self._versions)
+        self.transitions = TransitionQueries(self.state)
         self.finality = FinalityQueries(self.scheduler, self._finalizer)
         self.capacity = CapacityQueries(self.scheduler, stored)
         self.local = LocalQueries(self.me, self.state, self.scheduler, self.duplicate_detector)
@@ -346,6 +344,7 @@ class Replica:
         self._finalizer.start(now.wall_ms if boot_ms is None else boot_ms)
         self._drain.set_draining(draining)
         self.sync.start(now.monotonic)
+        self._requests.start(now.monotonic)
         if len(self.state.members) > 1:
             self._recovery.start(now.monotonic)
         self._reconsider_all_runs(now)
@@ -380,8 +379,10 @@ class Replica:
             case FrameReceived():
                 reaction.signed = stimulus.verified
                 self._messages.dispatch(stimulus, reaction)
+                self._versions.recheck([stimulus.peer])
             case GossipReceived():
                 self._messages.dispatch(stimulus, reaction)
+                self._versions.recheck([stimulus.peer])
             case AddressesChanged():
                 self.announcer.set_addresses(stimulus.addresses)
                 self._member_addresses.update_addresses(stimulus.addresses, reaction)
@@ -479,6 +480,13 @@ class Replica:
         ]
         self._decisions.defer({(run.id, None) for run in self.state.unfinished})
 
+    def _handle_hold(self, reaction: Reaction) -> None:
+        """Tell the daemon's services that a hold has begun or ended, and reconsider the work that it has kept back."""
+        if self._versions.is_on_hold != self._was_on_hold:
+            self._was_on_hold = not self._was_on_hold
+            self._decisions.defer({(run.id, None) for run in self.state.unfinished})
+            reaction.effects.append(ViewChanged(None))
+
     def _hash_connected_members(self) -> bytes:
         connected = self.presence.list_connected(self.state.members)
         return hash_connected_members((self.me, *connected)) if connected else b""
@@ -493,6 +501,7 @@ class Replica:
         reaction.effects += self._offer_acks.update(now)
         if not self.sync.is_receiving_response:
             self._decisions.release(reaction)
+        self._versions.recheck(event.header.author for event in reaction.received)
         self._decisions.copy_blobs(reaction)
         self._finalizer.detect_rollback(reaction)
         self._temporary_removal.observe(now)
@@ -505,9 +514,8 @@ class Replica:
                 reaction.ops.append(rules)
             self._name_publisher.publish_when_due(reaction, has_duplicate=self.scheduler.candidates.has_duplicate)
             reaction.ops += self._versions.build_missing_note()
-            if self.settings.version >= RUNNER_LABELS_VERSION:
-                offer = self.scheduler.settings
-                reaction.ops += self.scheduler.candidates.x64_labels.build_missing_note(offer.labels, offer.slots)
+            offer = self.scheduler.settings
+            reaction.ops += self.scheduler.candidates.x64_labels.build_missing_note(offer.labels, offer.slots)
             reaction.ops += self._idle_runs.build_cancels(reaction.now)
             self._event_log.write(reaction.ops, reaction)
             if self.clock.partial_snapshot is None and self._pruner.apply_checkpoints(reaction):
@@ -519,6 +527,7 @@ class Replica:
                 self._server_upkeep.write_when_due(reaction)
                 self._temporary_removal.remove_when_due(reaction)
             changed |= self._decide(reaction)
+        self._handle_hold(reaction)
         self.group_keys.update(
             reaction, may_create=not self._recovery.is_in_progress(now) and not self.sync.is_receiving_response
         )
@@ -562,7 +571,7 @@ class Replica:
         if self._recovery.is_in_progress(now.monotonic):
             times.append(self._recovery.until)
         else:
-            times += self.scheduler.deadline(), self._finalizer.deadline(now)
+            times += self.scheduler.deadline(), self._finalizer.deadline(now), self._requests.deadline()
             if not self.sync.is_receiving_response:
                 times += self.group_keys.deadline(), self._server_upkeep.deadline, self._temporary_removal.deadline
             times.append(float("inf") if self.scheduler.stopping else self.starter.deadline(now))

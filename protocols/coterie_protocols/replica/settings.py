@@ -20,4 +20,4 @@ class ReplicaSettings:
     keeps_pruned_runs: bool = False
     """Whether this peer still shows runs that other members have pruned."""
     version: int = VERSION
-    """The protocol version that this peer announces. With a lower one, it keeps the coterie on the older rules."""
+    """The protocol version that this peer announces. Simulations lower it to stand in for an earlier release."""

@@ -19,7 +19,7 @@ from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
-from coterie_protocols.sync.messages import DISK, STATE_VERSION
+from coterie_protocols.sync.messages import DISK
 
 POSSIBLE_HOLDERS_MAX: Final = 8
 """The number of members that are asked for their copy before a backup is made."""
@@ -171,13 +171,7 @@ class BlobReplication:
             caches = tuple(blob for blob in caches if not self.candidates.state.has_early_cache(op.claim, blob))
         rank_holders = partial(_rank_replica_holders, self.candidates, event.header, submitter)
         cache_holders = rank_holders(is_cache=True) if caches else []
-        if isinstance(op, Saved):
-            cache_holders = list(filter(self._knows_saved_op, cache_holders))
         return (
             *(blobs if submitter == me or rank_holders(is_cache=False)[:1] == [me] else ()),
             *(caches if cache_holders[:1] == [me] else ()),
         )
-
-    def _knows_saved_op(self, peer: PeerId) -> bool:
-        announcement = self.candidates.presence.get_status(peer).announcement
-        return announcement is None or announcement.version >= STATE_VERSION

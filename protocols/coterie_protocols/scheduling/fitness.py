@@ -11,7 +11,6 @@ from typing import Final
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.workers import Tags, has_singleton_tag
-from coterie_protocols.sync.messages import REPAIR_VERSION
 
 DRAINING: Final = "it is draining"
 
@@ -35,13 +34,8 @@ class Fitness:
         return not self.explain(peer)
 
     def elect(self, ranking: Sequence[PeerId]) -> PeerId:
-        """Return the first fit member of a ranking, or its first member if none can take over.
-
-        An older release always elects the first member, so it can neither hand a duty over nor receive one.
-        """
-        if not self._knows_fitness(ranking[0]):
-            return ranking[0]
-        return next((peer for peer in ranking if self.is_fit(peer) and self._knows_fitness(peer)), ranking[0])
+        """Return the first fit member of a ranking, or its first member if none can take over."""
+        return next(filter(self.is_fit, ranking), ranking[0])
 
     def may_serve(self, tags: Tags) -> bool:
         """Return whether this peer may give a task to a worker with these tags."""
@@ -54,7 +48,3 @@ class Fitness:
             peer for peer in candidates.find_competitors(tags) if candidates.has_worker(peer, tags, free=True)
         )
         return not any(map(self.is_fit, successors))
-
-    def _knows_fitness(self, peer: PeerId) -> bool:
-        announcement = self._candidates.presence.get_status(peer).announcement
-        return announcement is None or announcement.version >= REPAIR_VERSION

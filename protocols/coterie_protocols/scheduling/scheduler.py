@@ -7,7 +7,7 @@ A claim stays valid while its holder sends heartbeats. The holder's own lease ex
 without synchronized clocks. The result of a task is determined by the replicated state, not by the scheduler.
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
@@ -39,6 +39,7 @@ from coterie_protocols.scheduling.settings import MemberLimits, SchedulerSetting
 from coterie_protocols.scheduling.state import State, Touched
 from coterie_protocols.scheduling.tasks.task import ClaimRecord, TaskView
 from coterie_protocols.scheduling.tasks.task_results import PredeterminedResults, abandon_claim, build_kill_report
+from coterie_protocols.scheduling.versions import MemberVersions
 from coterie_protocols.stimuli import OfferChanged, TaskEnded
 
 
@@ -50,7 +51,7 @@ class Scheduler:
     settings: SchedulerSettings
     state: State
     presence: Presence
-    can_confirm: Callable[[PeerId], bool]
+    versions: MemberVersions
     name: str = ""
     candidates: Candidates = field(init=False)
     conditions: Conditions = field(init=False)
@@ -72,10 +73,10 @@ class Scheduler:
     """The tasks in the queue of a named state, each with the reason why it waits, if it does."""
 
     def __post_init__(self) -> None:
-        self.candidates = Candidates(self.me, self.settings, self.state, self.presence)
+        self.candidates = Candidates(self.me, self.settings, self.state, self.presence, self.versions)
         self.leases = Leases(self.settings.lease_s)
         self.quorum = Quorum(self.me, self.state, self.presence)
-        self.confirmations = ConfirmationGate(self.quorum, self.can_confirm)
+        self.confirmations = ConfirmationGate(self.quorum)
         self.router = Router(self.presence)
         self.acknowledger = ClaimAcknowledger(self.leases, self.router)
         self.group_watcher = GroupWatcher(self.me, self.state, self.presence, self.confirmations)

@@ -38,54 +38,10 @@ ANNOUNCED_QUOTAS_MAX: Final = 16
 ANNOUNCED_WORKERS_MAX: Final = 32
 ANNOUNCED_INTERVAL_S_MAX: Final = 24 * 3600
 CHECKPOINTS_PER_FRAME_MAX: Final = 2
-REMOVALS_VERSION: Final = 2
-"""The first announcement version whose senders apply removals and other admin ops."""
-GROUP_KEYS_VERSION: Final = 3
-"""The first announcement version whose senders publish and listen under the alias of the group key."""
-CHECKPOINTS_VERSION: Final = 3
-"""The first announcement version whose senders apply checkpoints. Older peers need the full history."""
-HORIZON_PARTS_VERSION: Final = 4
-"""The first announcement version whose senders apply checkpoints with a horizon that is split into parts."""
-FINALITY_VERSION: Final = 5
-"""The first announcement version whose senders follow version 3 of the rules, and vote."""
-TRANSITIONS_VERSION: Final = 6
-"""The announcement version of release 0.4.0, whose members have the events of repositories confirmed."""
-UNTRUSTED_CODE_VERSION: Final = 6
-"""The first version that restricts Dependabot's runs and has the strict sandbox."""
-PEOPLE_VERSION: Final = 6
-"""The first version that accepts a member's word about a person."""
-HEARTBEATS_VERSION: Final = 6
-"""The first announcement version whose senders accept a `Heartbeat` in place of an announcement."""
-PACKED_TREES_VERSION: Final = 6
-"""The first version that keeps older members from the jobs of a source tree that has only a Git pack."""
-STRICT_CANCELS_VERSION: Final = 6
-"""The first version that follows version 4 of the rules."""
-RERUN_JOBS_VERSION: Final = 7
-"""The first version that reruns several selected jobs."""
-IMAGES_VERSION: Final = 7
-"""The first version that runs jobs in images."""
-REUSE_VERSION: Final = 7
-"""The version of release 0.5.0, the first that observes Git and always runs the jobs that gate privileged ones."""
-RUNNER_LABELS_VERSION: Final = 7
-"""Accepts the labels of other providers of runners, and leaves x64 labels to x64 members."""
-SERVERS_VERSION: Final = 7
-"""The first version that knows the role `server`."""
-PATTERNS_VERSION: Final = 7
-"""The first version that applies the shared values of a pattern of repositories."""
-LIMITED_HISTORY_VERSION: Final = 7
-"""The first version whose checkout fetches the rest of a history that was packed to a depth above 1."""
-BEGUN_JOBS_VERSION: Final = 7
-"""The first version that announces which jobs with an `if` are running."""
-OWNERS_VERSION: Final = 8
-"""The version of release 0.6.0, the first that withholds the secrets of a repository whose owner has changed."""
-STATE_VERSION: Final = 8
-"""The first version that runs jobs with state, and holds their saves."""
-REPAIR_VERSION: Final = 8
-"""The first version that hands over duties while it is unfit, repairs copies, and follows version 5 of the rules."""
-COMMAND_VERSION: Final = 9
-"""The version of release 0.7.0, the first that reads the versioned formats of a command."""
-TEMPORARY_VERSION: Final = 9
-"""The first version that knows temporary members."""
+VOTING_VERSION: Final = 5
+"""The first version that votes. A voter with a lower one could cost the quorum that remains available on hold."""
+MEMBER_VERSION_MIN: Final = 9
+"""The version of release 0.7.0. A member with a lower one puts this peer on hold (see `scheduling/versions.py`)."""
 FORMATS_VERSION: Final = 10
 """The version of release 0.8.0, the first that offers FORMATS_LABEL."""
 VERSION: Final = 10

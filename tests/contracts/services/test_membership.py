@@ -6,7 +6,6 @@ import pytest
 from trio.testing import MockClock
 
 from coterie.cluster.members.membership import MembershipService
-from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie_protocols.errors import NotFound
 from protocols.builders import EventBuilder
 from protocols.removal_vectors import build_coterie
@@ -26,10 +25,7 @@ async def membership(harness: ServiceHarness | None, tmp_path: Path) -> Service:
     if harness is None:
         return FakeMembership()
     peer_harness = harness.peer_harness
-    older_releases = OldReleaseTracker(peer_harness.peer.node, peer_harness.store)
-    return MembershipService(
-        peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite, older_releases
-    )
+    return MembershipService(peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite)
 
 
 @pytest.fixture

@@ -35,7 +35,7 @@ def test_list_explains_a_missing_quorum(cli: Cli, membership: FakeMembership) ->
         ["desk", "unreachable"],
         ["laptop", "reachable"],
     ]
-    for text in ("no quorum", "desk appointed", "change to laptop", "upgraded: attic"):
+    for text in ("no quorum", "desk appointed", "change to laptop"):
         assert text in result.err
 
 

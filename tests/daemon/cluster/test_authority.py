@@ -4,25 +4,22 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-import trio
 from trio.testing import MockClock
 
 from coterie.actions.runner.built_in.fork_checkout import selects_dependabot, selects_fork
-from coterie.cli.runs.explain import explain_run
-from coterie.cluster.health_checks import HealthChecks, check_isolation
+from coterie.cluster.health_checks import check_isolation
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
-from coterie.cluster.secrets.views import EnvironmentView
 from coterie.cluster.status_views import IsolationView
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
 from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
+from coterie_protocols.policy import Policy, find_policy_violation
 from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES, Promises
 from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
-from coterie_protocols.sync.messages import FINALITY_VERSION, PEOPLE_VERSION, VERSION
+from coterie_protocols.sync.messages import VERSION
 from daemon.cluster.test_debug_runs import PLAIN, SHA, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Team
 from protocols.builders import key
@@ -42,90 +39,11 @@ async def test_a_dispatch_and_its_rerun_count_as_their_requesters(tmp_path: Path
             assert (f"requested by peer {SUBMITTER}" in service.run(run).authority) == is_requested
 
 
-@pytest.mark.parametrize("version", [FINALITY_VERSION, VERSION])
-async def test_older_members_are_named_while_they_could_run_untrusted_code(
-    tmp_path: Path, version: int, autojump_clock: MockClock
-) -> None:
-    team = Team(tmp_path)
-    team.version = VERSION
-    async with team.start(ADMIN) as admin:
-        service = admin.harness.service
-        admin.receive_announcement(SUBMITTER, ALLOW_ALL, VERSION)
-        admin.receive_announcement(WORKER, ALLOW_ALL, version)
-        await save_repository(service.peer.node, APP)
-        fork = service.run(await admin.submit(replace(PUSH, event="pull_request"), replace(FETCHED, is_fork=True)))
-        assert service.run(await admin.submit(provenance=FETCHED)).warnings == ()
-        checks = [check.value for check in HealthChecks(service).run_checks().checks if check.name == "untrusted code"]
-    assert checks == list(fork.warnings)
-    assert [f"peer {WORKER} can run code from forks" in check for check in checks] == [True] * (version < VERSION)
-    assert all("give Dependabot's jobs shared secrets" in check for check in checks)
-    document = {"run": fork.run, "jobs": [], "priority": 3.0, "authority": fork.authority}
-    assert "untrusted code from a fork" in explain_run(document, {"members": []}, None)["authority"]
-    assert ("older machines do not enforce" in fork.authority) == (version < VERSION)
-
-
-@pytest.mark.parametrize(
-    ("version", "roles", "ignored"),
-    [
-        (VERSION, {"work"}, []),
-        (PEOPLE_VERSION, {"work"}, []),
-        (PEOPLE_VERSION, {"submit"}, []),
-        (PEOPLE_VERSION, {"submit", "work"}, ["--prevent-self-review for some events"]),
-        (PEOPLE_VERSION, {"work", "vouch"}, ["--prevent-self-review for some events"]),
-        (FINALITY_VERSION, {"work"}, ["--prevent-self-review"]),
-        (FINALITY_VERSION, {"submit"}, []),
-        (FINALITY_VERSION - 1, {"submit"}, ["shared rules", "--protected"]),
-        (FINALITY_VERSION - 1, {"observe"}, ["--protected"]),
-        (1, {"work"}, ["--branch", "--approver", "shared rules", "--protected", "--prevent-self-review"]),
-    ],
-)
-async def test_rules_that_an_older_member_would_ignore_are_reported(
-    tmp_path: Path, version: int, roles: set[str], ignored: list[str], autojump_clock: MockClock
-) -> None:
-    team, worker = Team(tmp_path), key(WORKER).peer_id
-    team.version = VERSION
-    async with team.start(ADMIN) as admin:
-        service, rules = (
-            admin.harness.service,
-            EnvironmentView("prod", "", ("main",), (), (key(ADMIN).peer_id,), True, True),
-        )
-        for number in (WORKER, SUBMITTER):
-            admin.receive_announcement(number, ALLOW_ALL, VERSION)
-        assert (await admin.shared.set_environment(rules)).warnings == ()
-        await service.peer.set_roles(worker, frozenset(roles))
-        admin.receive_announcement(WORKER, ALLOW_ALL, version)
-        await trio.sleep(600)
-        assert not service.peer.replica.members.is_online(worker)
-        checks = HealthChecks(service, sharing=admin.shared).run_checks().checks
-        warnings = (await admin.shared.set_environment(rules)).warnings
-    assert [text.partition(" until")[0] for text in warnings] == [
-        f"peer {WORKER} would ignore {rule}" for rule in ignored
-    ]
-    assert [check.value for check in checks if check.name == "older members"] == [f"prod: {text}" for text in warnings]
-
-
-async def test_a_pull_request_that_an_older_member_started_has_the_warning(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
-    team = Team(tmp_path)
-    team.version = FINALITY_VERSION
-    async with team.start(WORKER) as older:  # its facts would not reveal that the author is Dependabot
-        await save_repository(older.harness.service.peer.node, APP)
-        run = await older.submit(replace(PUSH, event="pull_request"), FETCHED)
-    team.version = VERSION
-    async with team.start(ADMIN) as admin:
-        assert "start Dependabot's runs with all secrets" in "".join(admin.harness.service.run(run).warnings)
-        assert (
-            admin.harness.service.run(await admin.submit(replace(PUSH, event="pull_request"), FETCHED)).warnings == ()
-        )
-
-
 @pytest.mark.parametrize("change", ["", "secret", "source", "tasks", "environment"])
 async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
     tmp_path: Path, change: str, autojump_clock: MockClock
 ) -> None:
     team = Team(tmp_path)
-    team.version = VERSION
     async with team.start(ADMIN) as admin:
         await save_repository(admin.harness.service.peer.node, APP)
         await admin.shared.set_value("secret", APP.name, "", "token", "shared")

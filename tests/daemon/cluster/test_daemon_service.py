@@ -52,7 +52,7 @@ async def test_a_run_is_found_by_a_unique_prefix(tmp_path: Path) -> None:
 def test_an_ambiguous_prefix_shows_some_candidates(tmp_path: Path) -> None:
     history = EventBuilder()
     runs = [run_of(history.write(1, submit())) for _ in range(300)]
-    letter = max("abcdefghijklmnopqrstuvwxyz234567", key=lambda candidate: sum(run[0] == candidate for run in runs))
+    letter = max("abcdefghijklmnopqrstuvwxyz", key=lambda candidate: sum(run[0] == candidate for run in runs))
     with pytest.raises(NotFound) as caught:
         ServiceHarness(tmp_path, history).service.run(letter)
     assert sum(run in caught.value.message for run in runs) == 5
@@ -256,7 +256,7 @@ async def test_reusable_workflows_are_validated_and_included(
     submission = decode_submission_untrusted(harness.blobs.get_path(run.submission.op.plan).read_bytes())
     assert submission.files == {"ci.yml": calling, name: CALLED}
     assert submission.variables == {"": {"PLACE": "here"}}
-    assert run.submission.op.tasks[-1].labels == ("ubuntu-latest",)  # One peer runs all jobs of a called workflow.
+    assert run.submission.op.tasks[-1].role == "close"
 
 
 async def test_evaluates_the_run_name_and_a_per_run_concurrency_group(

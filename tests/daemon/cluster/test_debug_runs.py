@@ -29,7 +29,6 @@ from coterie_protocols.scheduling.claims.task_facts import collect_task_facts
 from coterie_protocols.scheduling.notes import PAUSES_TOPIC
 from coterie_protocols.scheduling.pauses import CLAIM_CHARS, PauseNote, encode_pause, format_pause_key
 from coterie_protocols.scheduling.runs.reruns import get_reused_results
-from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.workflow.authority.environments import get_denial_reason
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Member, Team
@@ -45,7 +44,6 @@ PLAIN = replace(PUSH, text=PUSH.text.replace("    environment: prod\n", ""), git
 async def team(tmp_path: Path) -> Team:
     """A coterie of current members with an added repository."""
     team = Team(tmp_path)
-    team.version = FINALITY_VERSION
     for number in (WORKER, SUBMITTER):
         async with team.start(number):
             await trio.testing.wait_all_tasks_blocked()
@@ -125,19 +123,13 @@ async def test_an_unprotected_environment_can_be_debugged(team: Team, autojump_c
         assert admin.start_job(await admin.submit(replace(PUSH, pause_s=60)))[0] == ""
 
 
-async def test_older_members_neither_run_nor_report_a_debug_run(
-    team: Team, tmp_path: Path, autojump_clock: MockClock
-) -> None:
+async def test_a_debug_run_is_marked_and_is_no_rerun(team: Team, tmp_path: Path, autojump_clock: MockClock) -> None:
     async with team.start(ADMIN) as admin:
         run = await admin.harness.service.submit(replace(REQUEST, pause_s=60))
         assert all(RELEASE_LABEL in task.labels and not task.fail_fast for task in get_op(admin.harness, run.run).tasks)
         with pytest.raises(UserError, match="at-most-once"):
             await admin.submit(replace(REQUEST, pause_s=60, care="at-most-once"))
     assert "rerun" not in op_to_value(replace(DEBUG, rerun=Rerun(run.run, 2)))
-    team.history.join(4)
-    async with team.start(ADMIN) as admin:
-        with pytest.raises(UserError, match="older release"):
-            await admin.submit(replace(REQUEST, pause_s=60))
 
 
 def test_a_debug_run_is_a_trial_run_whose_results_are_never_reused(tmp_path: Path) -> None:

@@ -168,18 +168,6 @@ async def test_the_plan_reveals_dependabots_code_that_an_older_poller_did_not_de
         view = admin.harness.service.run(await write_ended(admin, replace(op, facts=replace(op.facts, untrusted=""))))
         assert {item.run: item.authority for item in admin.harness.service.list_runs(2)}[view.run] == view.authority
     assert view.authority.startswith("untrusted code from Dependabot")
-    assert "outside the strict sandbox" in "".join(view.warnings)
-
-
-async def test_a_request_to_approve_a_fork_names_the_older_members(tmp_path: Path, autojump_clock: MockClock) -> None:
-    team, _ = await poll_in_new_team(tmp_path, {})
-    async with team.start(ADMIN) as admin:
-        op = await admin.harness.submitter.build_op(
-            replace(PLAIN, file=APPROVAL_FILE), None, TriggerKey("app-id/fork-approval", "pull_request/1"), FETCHED
-        )
-        view = admin.harness.service.run(await write_ended(admin, op))
-    assert "a read-only token (older machines do not enforce these limits)" in view.authority
-    assert "outside the strict sandbox" in "".join(view.warnings)
 
 
 async def test_a_workflow_run_names_the_member_that_reran(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
+from coterie.cluster.members.lagging_members import describe_pruning_blocker
 from coterie_protocols.replica.history import pruning
 from coterie_protocols.stimuli import RetentionUpdated
 from protocols.builders import EventBuilder, key
@@ -51,31 +51,3 @@ def test_no_member_is_named_when_there_is_little_to_prune(
     harness.replica.persistence.last_in_sync[key(3).peer_id] = NOW_MS - 40 * DAY_MS
     age_events(harness)
     assert describe_pruning_blocker(harness.replica) is None
-    assert describe_outdated_members(harness.replica) == {}
-
-
-def test_a_member_whose_release_needs_pruned_events_is_outdated(harness: ReplicaHarness) -> None:
-    harness.connect(2)
-    assert describe_outdated_members(harness.replica) == {}
-    harness.announce(2, version=3)
-    age_events(harness)
-    assert harness.replica.clock.horizon
-    harness.announce(2, version=1)
-    assert describe_outdated_members(harness.replica) == {
-        key(2).peer_id: (
-            "peer 2 receives no runs: its release of Coterie needs history that the other machines have pruned"
-        )
-    }
-
-
-def test_a_member_that_forwards_events_of_a_removed_member_is_outdated(harness: ReplicaHarness) -> None:
-    removal = harness.pen.remove(1, 3)
-    harness.deliver_events(removal, by=2)
-    harness.connect(2)
-    assert describe_outdated_members(harness.replica) == {}
-    harness.deliver_events(harness.pen.write(3, parents=[harness.pen.entries[3]]), by=2)
-    assert describe_outdated_members(harness.replica) == {
-        key(2).peer_id: "peer 2 forwards events that peer 3 wrote after being removed"
-    }
-    harness.announce(2, version=2)
-    assert describe_outdated_members(harness.replica) == {}

@@ -7,7 +7,6 @@ import pytest
 import trio.testing
 
 from coterie.cluster.members.membership import MembershipService
-from coterie.cluster.members.older_releases import METADATA_KEY, OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.members.views import ReadableSecretView
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
@@ -34,10 +33,7 @@ def harness(tmp_path: Path) -> ServiceHarness:
 
 def make_membership(harness: ServiceHarness, tmp_path: Path) -> MembershipService:
     peer_harness = harness.peer_harness
-    old_releases = OldReleaseTracker(peer_harness.peer.node, peer_harness.store)
-    return MembershipService(
-        peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite, old_releases
-    )
+    return MembershipService(peer_harness.peer, harness.blobs, peer_harness.key, tmp_path, harness.service.invite)
 
 
 def get_peer_id(number: int) -> PeerId:
@@ -92,15 +88,6 @@ async def test_the_error_for_a_removed_member_says_who_removed_it(
         await members.remove("peer 4", "", "")
         with pytest.raises(NotFound, match="peer 4 is no longer a member: it was removed by home"):
             await members.set_roles("peer 4", ("submit",))
-
-
-async def test_an_offline_member_with_an_older_release_is_listed_as_unaware(
-    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
-) -> None:
-    harness.peer_harness.store.set_metadata(METADATA_KEY, get_peer_id(BEN))  # Recorded by an earlier daemon process.
-    members = make_membership(harness, tmp_path)
-    async with harness.peer_harness.start():
-        assert (await members.remove("peer 4", "", "")).unaware == ("peer 3",)
 
 
 async def test_replace_invites_a_machine_with_the_same_name_and_roles(

@@ -19,7 +19,7 @@ from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.finality import deployment_order
 from coterie_protocols.scheduling.runs.run import Run
-from coterie_protocols.sync.messages import TRANSITIONS_VERSION
+from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import key
 from support.service_harness import ServiceHarness
@@ -27,7 +27,7 @@ from support.service_harness import ServiceHarness
 
 @asynccontextmanager
 async def start(directory: Path, *approvers: str) -> AsyncIterator[ServiceHarness]:
-    node = ServiceHarness(directory, runs_steps=True, version=TRANSITIONS_VERSION)
+    node = ServiceHarness(directory, runs_steps=True, version=VERSION)
     async with node.peer_harness.start():
         node.service.environments.set(EnvironmentView("live", "", (), (), approvers, protected=True))
         yield node

@@ -22,11 +22,11 @@ from coterie_protocols.names import IMAGE_PLANNING_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.sync.messages import OWNERS_VERSION, PATTERNS_VERSION, VERSION
+from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.planning.task_specs import build_matrix_tasks
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from daemon.cluster.test_shared_values import ADMIN, NEWCOMER, PUSH, SUBMITTER, WORKER, Member, Team
+from daemon.cluster.test_shared_values import ADMIN, PUSH, SUBMITTER, WORKER, Member, Team
 from protocols.builders import key
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("autojump_clock")]
@@ -169,29 +169,6 @@ async def test_a_patterns_secret_is_encrypted_for_the_machines_of_its_repositori
             assert admin.list_recipients("KEY") == readers
 
 
-async def test_an_older_machine_prevents_new_patterns_and_is_named(tmp_path: Path) -> None:
-    team = Team(tmp_path)
-    team.version, team.policies = VERSION, {}
-    async with team.start(ADMIN) as admin:
-        for number in (WORKER, SUBMITTER):
-            admin.receive_announcement(number, ALLOW_ALL, VERSION)
-        await admin.shared.set_environment(MAIN)
-        await set_secret(admin, True, ALL, "old")
-        assert not run_checks(admin, "older members")
-    team.history.join(NEWCOMER, "submit", "work")
-    async with team.start(ADMIN) as admin:
-        admin.receive_announcement(NEWCOMER, ALLOW_ALL, PATTERNS_VERSION - 1)
-        with pytest.raises(UserError, match="would ignore the shared values and rules of patterns"):
-            await admin.shared.set_environment(replace(MAIN, repository=WEB))
-        await set_secret(admin, True, ALL, "rotated")
-        assert "patterns" in (await admin.shared.set_environment(MAIN)).warnings[-1]
-        assert sum("patterns" in value for value in run_checks(admin, "older members")) == 2
-        await record(admin, APP)
-        await admin.shared.set_environment(replace(MAIN, approvers=(key(NEWCOMER).peer_id,)))
-        with pytest.raises(UserError, match="a pattern's secret, but these approvers have an older release"):
-            await push(admin)
-
-
 @pytest.mark.parametrize("placement", ["job", "run"])
 async def test_only_runs_with_a_patterns_secret_are_kept_from_older_machines(tmp_path: Path, placement: str) -> None:
     async with start_admin(tmp_path) as admin:
@@ -264,18 +241,6 @@ async def test_a_new_owner_gets_no_secrets_until_an_admin_confirms(tmp_path: Pat
         assert await push(admin) == ("", {})
         await confirm_owner(admin.shared.node, TRANSFERRED)
         assert await push(admin) == ("", {"KEY": "value"})
-
-
-async def test_a_new_owners_run_waits_while_an_older_machine_would_give_it_secrets(tmp_path: Path) -> None:
-    team = Team(tmp_path)
-    team.version, team.policies = VERSION, {}
-    async with team.start(ADMIN) as admin:
-        admin.receive_announcement(WORKER, ALLOW_ALL, OWNERS_VERSION - 1)
-        await record_owner(admin.shared.node, OWNED)
-        await record(admin, TRANSFERRED)
-        await set_secret(admin, True, APP.name, "value")
-        with pytest.raises(UserError, match="too old to withhold"):
-            await push(admin)
 
 
 async def test_a_removed_secret_stays_on_the_list_of_its_readers(tmp_path: Path) -> None:

@@ -17,7 +17,6 @@ from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed
-from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.workflow.authority.job_authority import JobAuthority, get_planned_authority
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.sealed_secrets import seal
@@ -31,7 +30,6 @@ from protocols.builders import key
 async def poll_in_new_team(directory: Path, secrets: dict[str, str], text: str = PLAIN.text) -> tuple[Team, RunId]:
     """Return a team with the shared secret TOKEN, and a fetched run that has ended."""
     team = Team(directory)
-    team.version = FINALITY_VERSION
     for number in (WORKER, SUBMITTER):
         async with team.start(number):
             await wait_all_tasks_blocked()

@@ -13,9 +13,9 @@ from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.reruns import NothingToRerun, RunNotFinished, SecretsMissing
 from coterie.cluster.views import RunView
 from coterie_protocols.clock.ops import Artifact, Status
-from coterie_protocols.errors import NotFound, UserError
+from coterie_protocols.errors import NotFound
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.sync.messages import RERUN_JOBS_VERSION, VERSION
+from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
@@ -105,17 +105,6 @@ async def test_several_jobs_are_selected(tmp_path: Path, autojump_clock: MockClo
         view = await harness.wait_for_status(second.run, "failure")
     assert [job.kept_from for job in view.jobs] == [first.run, None, None]
     assert sorted(task.task for task in harness.peer_harness.runner.started[3:]) == ["test (a)", "test (b)"]
-
-
-async def test_several_jobs_are_refused_while_a_member_would_ignore_some(
-    tmp_path: Path, autojump_clock: MockClock
-) -> None:
-    harness = ServiceHarness(tmp_path, slots=3, version=RERUN_JOBS_VERSION - 1)
-    async with harness.peer_harness.start():
-        first = await run_to_completion(harness)
-        with pytest.raises(UserError, match="older release"):
-            await harness.service.rerun(first.run, RerunRequest(jobs=("test (a)", "test (b)")))
-        assert (await harness.service.rerun(first.run, RerunRequest(jobs=("test (a)", "a")))).run_attempt == 2
 
 
 async def test_artifacts_of_kept_jobs_belong_to_the_new_run(harness: ServiceHarness, autojump_clock: MockClock) -> None:

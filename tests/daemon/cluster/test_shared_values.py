@@ -36,12 +36,12 @@ from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOP
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.stimuli import GossipReceived, TaskResult
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, Announcement
+from coterie_protocols.sync.messages import VERSION, Announcement
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted, parse_recipients_untrusted, seal
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted, seal
 from coterie_protocols.workflow.secrets.secret_usage import resolve_for_environment
 from coterie_protocols.workflow.secrets.secret_validation import DEPENDABOT_SCOPE, VALUE_BYTES_MAX
 from coterie_protocols.workflow.secrets.shared_values import reseal_secret
@@ -73,7 +73,7 @@ class Member:
     store: SharedStore
     shared: SharedValueService
 
-    def receive_announcement(self, number: int, policy: Policy, version: int = FINALITY_VERSION) -> None:
+    def receive_announcement(self, number: int, policy: Policy, version: int = VERSION) -> None:
         peer = self.harness.peer_harness
         announcement = Announcement(
             1, next(_NUMBERS), f"peer {number}", (), 1, False, (), (), (), bytes(32), (), policy=policy, version=version
@@ -118,7 +118,7 @@ class Team:
         self.history = EventBuilder()
         self.history.join(WORKER, "submit", "work")
         self.history.join(SUBMITTER, "submit")
-        self.version = HORIZON_PARTS_VERSION
+        self.version = VERSION
         self.policies = dict.fromkeys((ADMIN, WORKER, SUBMITTER), ALLOW_ALL)
 
     @asynccontextmanager
@@ -252,14 +252,10 @@ async def test_secrets_follow_the_policies_of_the_members(team: Team, autojump_c
 
 async def test_a_run_does_not_carry_a_secret_to_other_members(team: Team, autojump_clock: MockClock) -> None:
     team.history.join(NEWCOMER, "work")
-    team.policies[NEWCOMER], team.version = ONLY_DOCS, FINALITY_VERSION
+    team.policies[NEWCOMER], team.version = ONLY_DOCS, VERSION
     async with team.start(ADMIN) as admin:
         plan = admin.read_plan(run := await admin.submit())
         assert (plan.secrets, admin.start_job(run)) == ("", ("", {"TOKEN": "first"}))
-        admin.receive_announcement(WORKER, ALLOW_ALL, FINALITY_VERSION - 1)
-        sealed = admin.read_plan(await admin.submit()).secrets
-        assert parse_recipients_untrusted(sealed) == {key(ADMIN).peer_id, key(WORKER).peer_id}
-        assert open_sealed_untrusted(sealed, key(ADMIN).peer_id, key(WORKER)) == {"": {"TOKEN": "first"}}
     async with team.start(NEWCOMER) as newcomer:
         with pytest.raises(NotARecipient, match="TOKEN is not encrypted for this machine"):
             newcomer.start_job(run, plan)

@@ -7,21 +7,18 @@ from coterie.cluster import single_machines
 
 
 class Members(dict):
-    """Machines that are named by their ID. All are servers."""
+    """Machines that are named by their ID. All but `_` are servers."""
 
-    older = admins = ()
+    admins = ()
     get_name = staticmethod(str)
 
     def find_with_role(self, role):
-        return list(self if role == "server" else self.admins)
-
-    def find_older_than(self, _):
-        return list(self.older)
+        return [name for name in self if name != "_"] if role == "server" else list(self.admins)
 
 
-def check(names, voters, older=(), signers=(), admins=(), has_key=False, pollers=()):
+def check(names, voters, signers=(), admins=(), has_key=False, pollers=()):
     members = Members.fromkeys(names)
-    members.older, members.admins, members.has_recovery_key = older, admins, lambda: has_key
+    members.admins, members.has_recovery_key = admins, lambda: has_key
     repository = Mock(id="1")
     repository.name = "acme/app"
     replica = SimpleNamespace(members=members, me="a")
@@ -34,12 +31,6 @@ def test_a_voter_that_the_quorum_needs_is_named():
     for voters in ("a", "ab"):
         [warning] = check("abc", voters)
         assert warning.startswith("these depend on a alone: deployments")
-
-
-def test_a_server_with_an_older_release_is_no_substitute():
-    older, single = check("ab", "ab", older="b")
-    assert older.startswith("b cannot act as a server")
-    assert single.startswith("these depend on a alone: polling of acme/app")
 
 
 def test_the_only_admin_is_named_unless_there_is_a_recovery_key():
@@ -56,5 +47,5 @@ def test_the_only_signer_is_named():
 
 
 def test_a_poller_that_is_no_server_is_not_denied():
-    assert "polling of acme/app;" in check("ab", "ab", older="b", pollers="a")[1]
-    assert "polling of acme/app (among servers);" in check("ab", "ab", older="b", pollers="ab")[1]
+    assert "polling of acme/app;" in check("a_", "a", pollers="a")[0]
+    assert "polling of acme/app (among servers);" in check("a_", "a", pollers="a_")[0]

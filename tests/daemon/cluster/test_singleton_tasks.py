@@ -17,7 +17,7 @@ async def test_a_task_that_keeps_exiting_does_not_flood_the_event_log(autojump_c
                     acquisitions += 1
                 assert lease.lost == ""
     assert 9 <= acquisitions <= 11
-    assert len(harness.read_stored_events()) - before <= 3 * (acquisitions + 1)
+    assert len(harness.read_stored_events()) - before <= 4 * (acquisitions + 1)  # submit, claim, done and seal
 
 
 async def test_the_holder_is_notified_when_the_daemon_stops(autojump_clock: MockClock) -> None:

@@ -10,7 +10,7 @@ from coterie.cluster.overview.overview import OverviewService
 from coterie_protocols.clock.ops import RunFacts
 from coterie_protocols.stimuli import GossipReceived, TaskResult
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import Announcement
+from coterie_protocols.sync.messages import VERSION, Announcement
 from daemon.cluster.test_members import make_membership
 from protocols.builders import EventBuilder, cancel, claim, done, run_of, spec, submit
 from support.service_harness import OTHER, REQUEST, ServiceHarness
@@ -42,7 +42,7 @@ async def test_a_cancelled_job_of_another_member_counts_until_it_ends(tmp_path: 
         events.write(2, done(run, claimed, "cancelled"))
     harness = ServiceHarness(tmp_path, events, slots=0)
     peer, claims = harness.service.peer, () if state == "restarted" else (claimed.cid,)
-    announcement = Announcement(1, 1, "b", (), 1, state == "offline", claims, (), (), bytes(32), ())
+    announcement = Announcement(1, 1, "b", (), 1, state == "offline", claims, (), (), bytes(32), (), version=VERSION)
     peer.replica.handle(GossipReceived(OTHER, encode_message(announcement)), peer.node.now())
 
     overview, count = OverviewService(harness.service), int(state == "stopping")

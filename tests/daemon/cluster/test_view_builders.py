@@ -23,7 +23,7 @@ from coterie_protocols.policy import Policy
 from coterie_protocols.scheduling.authority.approval import Gate
 from coterie_protocols.scheduling.claims.claimer import Claimer
 from coterie_protocols.scheduling.settings import SchedulerSettings
-from coterie_protocols.sync.messages import Announcement
+from coterie_protocols.sync.messages import VERSION, Announcement
 from protocols.builders import EventBuilder, cancel, claim, done, key, release, run_of, spec, submit
 from support.peer_harness import PeerHarness
 
@@ -103,7 +103,7 @@ def test_a_job_without_eligible_members_lists_each_reason() -> None:
         ObstacleView("policy: the event push is not allowed by `events`", (ME,), 1),
         ObstacleView("is offline and joined without linux", (OTHER,), 1),
     )
-    announcement = Announcement(1, 1, "box", ("linux",), 2, False, (), (), (), bytes(32), ())
+    announcement = Announcement(1, 1, "box", ("linux",), 2, False, (), (), (), bytes(32), (), version=VERSION)
     harness.replica.presence.record_announcement(OTHER, announcement, 1.0)
     (job,) = build_run_view(harness.replica, run, {}).jobs
     assert (job.refused_by, job.reason) == ((), "")
@@ -118,7 +118,7 @@ def test_a_member_without_slots_is_listed_as_an_obstacle() -> None:
         scenario.history, scheduler=SchedulerSettings(frozenset({"linux"}), 2, policy=Policy(events=("schedule",)))
     )
     harness.replica.presence.record_announcement(
-        OTHER, Announcement(1, 1, "box", ("linux",), 0, False, (), (), (), bytes(32), ()), 1.0
+        OTHER, Announcement(1, 1, "box", ("linux",), 0, False, (), (), (), bytes(32), (), version=VERSION), 1.0
     )
     run = harness.replica.state.run(scenario.run)
     assert run is not None
@@ -135,7 +135,9 @@ def test_obstacles_are_reported_before_approval() -> None:
     scenario = RunScenario(submit(spec("t (...)", job="t", labels=gate.to_labels(), deferred=True)))
     policy = Policy(events=("schedule",))
     harness = PeerHarness(scenario.history, scheduler=SchedulerSettings(frozenset({"linux"}), 2, policy=policy))
-    announcement = Announcement(1, 1, "box", ("linux",), 2, False, (), (), (), bytes(32), (), policy=policy)
+    announcement = Announcement(
+        1, 1, "box", ("linux",), 2, False, (), (), (), bytes(32), (), policy=policy, version=VERSION
+    )
     run = harness.replica.state.run(scenario.run)
     assert run is not None
     (job,) = build_run_view(harness.replica, run, {}).jobs
@@ -150,7 +152,7 @@ def test_a_member_without_slots_does_not_hide_an_offline_member() -> None:
     scenario = RunScenario(submit(spec("t", labels=("linux",))))
     harness = PeerHarness(scenario.history, scheduler=SchedulerSettings(frozenset({"linux"}), 0))
     harness.replica.presence.record_announcement(
-        OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), ()), 1.0
+        OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), (), version=VERSION), 1.0
     )
     run = harness.replica.state.run(scenario.run)
     assert run is not None
@@ -179,7 +181,7 @@ def test_the_only_eligible_machine_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     scenario = RunScenario(submit(spec("t", labels=("gpu",))))
     harness = PeerHarness(scenario.history, scheduler=SchedulerSettings(frozenset({"gpu"}), 1))
     harness.replica.presence.record_announcement(
-        OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), ()), 1.0
+        OTHER, Announcement(1, 1, "box", ("linux",), 2, True, (), (), (), bytes(32), (), version=VERSION), 1.0
     )
     run = harness.replica.state.run(scenario.run)
     assert run is not None
@@ -343,7 +345,7 @@ def test_out_of_range_times_are_clamped() -> None:
 
 def announce_other(harness: PeerHarness, leaving: bool = False) -> None:
     addresses = ("/ip4/127.0.0.1/tcp/9",)
-    announcement = Announcement(1, 1, "box", ("gpu",), 5, leaving, (), addresses, (), bytes(32), ())
+    announcement = Announcement(1, 1, "box", ("gpu",), 5, leaving, (), addresses, (), bytes(32), (), version=VERSION)
     harness.replica.presence.record_announcement(OTHER, announcement, 100.0)
 
 

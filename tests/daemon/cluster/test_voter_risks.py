@@ -8,7 +8,6 @@ import pytest
 
 from coterie.cli.cluster.top_document import build_overview
 from coterie.cli.render.run_list import describe_row
-from coterie.cluster.diagnosis.rule_support import name_release
 from coterie.cluster.diagnosis.voter_risks import VoterRisk, find_voter_risk
 from coterie.cluster.health_checks import check_voters
 from coterie.cluster.overview.overview import OverviewService
@@ -19,6 +18,7 @@ from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import build_reports
 from coterie_protocols.clock.decisions import SetVoters
 from coterie_protocols.resources import MachineStatus
+from coterie_protocols.scheduling.versions import name_release
 from coterie_protocols.stimuli import GossipReceived, MachineMeasured, PeerConnected
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import VERSION, Announcement
@@ -71,7 +71,7 @@ def test_no_warning_if_the_quorum_does_not_need_the_laptops() -> None:
 
 def test_protocol_versions_name_releases() -> None:
     assert [name_release(version) for version in (1, 2, 4, 5, 6, 7)] == ["0.1", "0.2", "0.2", "0.3", "0.4", "0.5"]
-    assert [name_release(version) for version in (8, 9)] == ["0.6", "0.7"]
+    assert [name_release(version) for version in (8, 9, 10)] == ["0.6", "0.7", "0.8"]
     assert name_release(VERSION + 1) == "newer"
 
 

@@ -17,7 +17,6 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
-from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, VERSION
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 from coterie_protocols.workflow.events.trigger_filters import get_string_at
@@ -318,10 +317,9 @@ jobs:
 """
 
 
-@pytest.mark.parametrize("version", [HORIZON_PARTS_VERSION, VERSION])
-def test_skipped_platforms_let_dependents_run_but_not_publish(tmp_path: Path, version: int) -> None:
+def test_skipped_platforms_let_dependents_run_but_not_publish(tmp_path: Path) -> None:
     case = WorkflowCase(PLATFORMS, skips_other_platforms=True)
-    outcome = run_distributed(case, tmp_path / "distributed", version)
+    outcome = run_distributed(case, tmp_path / "distributed")
     assert outcome == run_standalone(case, tmp_path / "standalone")
     assert outcome.status == "success"
     assert {job for job, status in outcome.jobs.items() if status != "skipped"} == {

@@ -7,6 +7,8 @@ import { certificate } from './ops.js'
 import { decodeShortToken, SHORT_HEAD } from './tokens.js'
 import { decode, refuse } from './values.js'
 
+/** Section 13.2: members admit no lower version. An observer runs no jobs, so it needs none of its features. */
+export const MEMBER_VERSION_MIN = 9
 const TOKEN_HEAD = 'coterie1.'
 const TOKEN_BYTES_MAX = 65_536
 const CERTIFICATE_DOMAIN = 'coterie/certificate/1\n'
@@ -52,7 +54,7 @@ export function writeJoin (identity, invitation, { name, time }) {
   const { entry, certificate, rawCertificate, seed } = invitation
   const parents = entry.cid === certificate.coterie ? [certificate.coterie] : [entry.cid, certificate.coterie]
   const proof = new Identity(seed).sign(JOIN_DOMAIN, `${certificate.coterie}\n${identity.peer}`)
-  const join = { op: 'join', certificate: rawCertificate, proof: proof.toString('hex'), name, labels: [], slots: 0 }
+  const join = { op: 'join', certificate: rawCertificate, proof: proof.toString('hex'), name, labels: [], slots: 0, version: MEMBER_VERSION_MIN }
   return writeEvent(identity, {
     coterie: certificate.coterie,
     seq: 1,

@@ -15,6 +15,7 @@ import { checkpointsOf } from './cut.js'
 import { decodeEvent } from './events.js'
 import { decodeFrame, eventFrames, FrameReader, frontierOf, GOSSIP_BYTES_MAX, HEADS_SHOWN_MAX, writeFrame } from './frames.js'
 import { aliasToUse } from './group_keys.js'
+import { MEMBER_VERSION_MIN } from './invites.js'
 import { Membership } from './members.js'
 import { State } from './runs.js'
 import { BadMessage, encode, link, refuse, sha256 } from './values.js'
@@ -26,7 +27,6 @@ const ANNOUNCE_INTERVAL_MS = 10_000
 const REDIAL_INTERVAL_MS = 2_000
 const DIAL_TIMEOUT_MS = 10_000
 const NEVER_MS = 2 ** 31 - 1
-const VERSION = 3 // supports removals, checkpoints and group keys
 const CHECKPOINTS_SHOWN_MAX = 2
 
 /** The gossip topic of a coterie for one of its aliases. */
@@ -108,7 +108,7 @@ export class Session {
     this.#announced += 1
     const heads = this.clock.heads.slice(0, HEADS_SHOWN_MAX).map(link)
     const about = { boot: this.#boot, n: this.#announced, name: this.name, labels: [], slots: 0, leaving, claims: [], addrs: [] }
-    return { kind: 'announce', ...about, heads, set: this.clock.fingerprint, events: [], version: VERSION }
+    return { kind: 'announce', ...about, heads, set: this.clock.fingerprint, events: [], version: MEMBER_VERSION_MIN }
   }
 
   /** Publishes and subscribes under the alias of the remaining members. */

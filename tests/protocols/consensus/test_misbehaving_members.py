@@ -27,7 +27,6 @@ from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.tasks.task_results import PredeterminedResults
 from coterie_protocols.stimuli import VotersChosen
-from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 from coterie_protocols.sync.votes import Vote, VoteRequest
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, run_of, spec, submit
 from protocols.finality_vectors import BALLOT, DEPLOY, History
@@ -44,7 +43,7 @@ def sign_alone(pen: EventBuilder, voter: int, slot: Slot, epoch: int, value: Dec
 
 
 def start(pen: EventBuilder, me: int, *, slots: int = 0) -> ReplicaHarness:
-    return ReplicaHarness(pen, me, scheduling(slots=slots), version=TRANSITIONS_VERSION, settled=False)
+    return ReplicaHarness(pen, me, scheduling(slots=slots), settled=False)
 
 
 def load_state(pen: EventBuilder) -> State:
@@ -69,8 +68,9 @@ def assert_readable(pen: EventBuilder) -> None:
 
 
 def make_sole_voter() -> EventBuilder:
-    """Return a coterie whose founder votes alone, with a submitter and a worker of older releases."""
+    """Return a coterie whose founder votes alone, with a submitter and a worker."""
     pen = EventBuilder()
+    pen.write(1, SetVoters((key(1).peer_id,), True))
     pen.join(2, "submit")
     pen.join(3, "work")
     return pen
@@ -264,7 +264,7 @@ def start_voter(history: History) -> ReplicaHarness:
     stage = start(history.pen, 1)
     stage.wait(5.0)
     stage.connect(2)
-    stage.announce(2, version=TRANSITIONS_VERSION)
+    stage.announce(2)
     stage.sync_events(by=2)
     return stage
 

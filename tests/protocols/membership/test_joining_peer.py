@@ -22,7 +22,15 @@ class JoiningPeerHarness:
         from coterie_protocols.clock.genesis_and_join import build_join_op
 
         self.peer = key(number).peer_id
-        op = build_join_op(key(INVITE), certificate, joining_peer=self.peer, name=f"guest {number}", labels=(), slots=1)
+        op = build_join_op(
+            key(INVITE),
+            certificate,
+            joining_peer=self.peer,
+            name=f"guest {number}",
+            labels=(),
+            slots=1,
+            version=pen.version,
+        )
         self.entry = create_entry(key(number), pen.coterie, pen.entries[issuer].header, op, 1_000)
         self.joiner = JoiningPeer(pen.coterie, self.entry)
 

@@ -179,18 +179,14 @@ def test_announced_interval_extends_the_timeout() -> None:
     assert presence.refresh([PEER, OTHER], 250.0) == [PEER]
 
 
-def test_interval_grows_with_coterie_size_unless_a_peer_is_too_old() -> None:
+def test_interval_grows_with_coterie_size() -> None:
     presence = make_presence()
     peers = [key(number).peer_id for number in range(1, 128)]
     for peer in peers:
-        presence.record_announcement(peer, replace(HELLO, version=2), 0.0)
+        presence.record_announcement(peer, HELLO, 0.0)
     assert (presence.compute_interval_factor(peers[:63]), presence.compute_interval_factor(peers)) == (1.0, 2.0)
-    presence.record_announcement(
-        peers[5], replace(HELLO, number=2, leaving=True), 1.0
-    )  # runs an older release, but has shut down
+    presence.record_announcement(peers[5], replace(HELLO, number=2, leaving=True), 1.0)
     assert presence.compute_interval_factor(peers) == 127 / 64
-    presence.record_announcement(peers[6], replace(HELLO, number=2), 1.0)
-    assert presence.compute_interval_factor(peers) == 1.0
 
 
 def test_detects_an_older_daemon_with_the_same_key_and_ignores_replays() -> None:

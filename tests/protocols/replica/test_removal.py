@@ -242,8 +242,7 @@ def test_admin_removes_peers_with_revoked_invitations_and_keeps_their_results() 
     late = pen.join(DORA, issuer=BEN)
     work = pen.write(DORA)
     stage = ReplicaHarness(pen, FOUNDER, wall_ms=2_000)
-    (op,) = (op for event in pen.events[-1:] for op in event.ops)
-    assert isinstance(op, Remove)
+    [op] = (op for event in pen.events for op in event.ops if isinstance(op, Remove) and op.member == key(DORA).peer_id)
     assert (op.member, op.last) == (key(DORA).peer_id, work.cid)
     assert late.cid not in {member.entry for member in stage.replica.state.members.values()}
 
@@ -253,8 +252,7 @@ def test_work_is_invalid_after_the_good_faith_period() -> None:
     pen.remove(ANNA, BEN)
     pen.join(DORA, issuer=BEN)
     ReplicaHarness(pen, FOUNDER, wall_ms=GOOD_FAITH_PERIOD_MS + 10_000)
-    (op,) = (op for event in pen.events[-1:] for op in event.ops)
-    assert isinstance(op, Remove)
+    [op] = (op for event in pen.events for op in event.ops if isinstance(op, Remove) and op.member == key(DORA).peer_id)
     assert op.last is None
 
 

@@ -67,17 +67,6 @@ def test_members_greet_each_other_and_a_new_replica_requests_a_sync(settled: boo
         assert messages[3] == SyncRequest(shorten_frontier(clock.frontier), clock.fingerprint)
 
 
-def test_announced_event_measures_clock_skew() -> None:
-    stage = peers(3)
-    stage.connect(2, 3)
-    ahead = stage.pen.write(2, submit(), time_ms=stage.instant().wall_ms + 3_600_000)
-    old = stage.pen.write(3, submit(), time_ms=1)
-    stage.announce(2, events=[ahead])
-    stage.deliver_events(old, by=3)  # received through sync, so its age says nothing about skew
-    stage.announce(3, events=[old])
-    assert [stage.replica.presence.get_status(key(peer).peer_id).clock_skew_ms for peer in (2, 3)] == [3_600_000, None]
-
-
 def finish_sync(stage: ReplicaHarness, peer: int) -> list[Effect]:
     """Deliver a SyncDone that reports no new events."""
     clock = stage.replica.clock
@@ -207,7 +196,7 @@ def test_joining_peer_is_greeted_after_sending_its_entry() -> None:
     assert not sends(stage.handle(PeerConnected(key(2).peer_id)))
     entry = pen.join(2)
     effects = stage.deliver_events(entry, by=2)
-    assert [event.header.parents for event in saved(effects)] == [(pen.coterie,), (entry.cid,)]
+    assert [event.header.parents for event in saved(effects)[:2]] == [(pen.coterie,), (entry.cid,)]
     assert [type(message) for peer, message in sends(effects) if peer == key(2).peer_id][:2] == [Events, Announcement]
 
 
@@ -374,3 +363,10 @@ def test_announcement_includes_the_connected_members_hash() -> None:
     assert broadcasts(untimed(stage.wait(10.0)))[-1].connected_hash == hash_connected_members(
         key(number).peer_id for number in (1, 3)
     )
+
+
+def test_an_announcement_measures_clock_skew() -> None:
+    stage = peers(3)
+    stage.connect(2)
+    stage.announce(2, time_ms=stage.instant().wall_ms + 3_600_000)
+    assert stage.replica.presence.get_status(key(2).peer_id).clock_skew_ms == 3_600_000

@@ -328,5 +328,5 @@ def test_stored_events_are_loaded_without_verification() -> None:
     stage = ReplicaHarness(
         pen, 1, scheduling(slots=0), known=[*pen.events[:-1], decode_event_untrusted(corrupted, verify=False)]
     )
-    assert stage.replica.clock.count == 3
+    assert stage.replica.clock.get_log_length(key(2).peer_id) == 2
     assert encode_link(last.cid) != encode_link(stage.replica.clock.heads[0].cid)

@@ -13,7 +13,6 @@ from coterie_protocols.effects import Reply
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.authority.approval import Gate, get_gate
 from coterie_protocols.stimuli import ApprovalDecided, RunCancelled, RunSubmitted
-from coterie_protocols.sync.messages import FINALITY_VERSION
 from protocols.builders import EventBuilder, claim, done, expand, key, run_of, spec, submit
 from protocols.replica_harness import ReplicaHarness, of
 
@@ -75,20 +74,18 @@ def test_a_person_approves_only_by_their_id_or_team(approver: str, person: Perso
     assert (runs.get_approval(runs.get(run), "deploy") is not None) == counts
 
 
-@pytest.mark.parametrize(("me", "message"), [(2, "may not act on behalf"), (1, "every machine runs 0.4.0")])
-def test_nothing_is_written_for_a_person_without_the_role_or_with_older_members(me: int, message: str) -> None:
+def test_nothing_is_written_for_a_person_without_the_role() -> None:
     pen = EventBuilder()
     pen.join(2)
     run = submit_gate(pen, ADA.to_approver())
-    stage = ReplicaHarness(pen, me)
-    assert stage.replica.members.find_older_than(FINALITY_VERSION)
+    stage = ReplicaHarness(pen, 2)
     for request in (
         RunSubmitted(7, replace(submit(), person=ADA)),
         RunCancelled(7, run, "", ADA),
         ApprovalDecided(7, run, GATE, person=ADA),
     ):
         (reply,) = of(stage.handle(request), Reply)
-        assert message in str(reply.error)
+        assert "may not act on behalf" in str(reply.error)
 
 
 def test_a_member_cannot_approve_what_it_submitted_or_reran() -> None:

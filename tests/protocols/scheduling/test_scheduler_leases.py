@@ -96,9 +96,8 @@ def test_holder_stops_first_after_waking_from_suspend() -> None:
 @pytest.mark.parametrize("care", ["normal", "careful", "at-most-once"])
 def test_sole_worker_keeps_its_lease(care: ExecutionGuarantee) -> None:
     stage = ReplicaHarness(EventBuilder(), 1, scheduling(when_isolated="stop"))
-    stage.handle(RunSubmitted(1, submit(care=care)))
-    happened = untimed(stage.wait(10 * LEASE_S))
-    assert len(of(happened, StartTask)) == (0 if care == "normal" else 1)
+    happened = stage.handle(RunSubmitted(1, submit(care=care))) + untimed(stage.wait(10 * LEASE_S))
+    assert len(of(happened, StartTask)) == 1
     assert not of(happened, StopTask)
 
 

@@ -152,7 +152,9 @@ def test_only_members_are_dialed() -> None:
 def test_new_member_is_introduced_to_all_others_once() -> None:
     stage = make_harness(4)
     stage.connect(2, 3, 4)
-    sent = Events((stage.pen.entries[4].data,)), PeerRecords((record(4),))
+    entry = stage.pen.entries[4]
+    witness = next(event for event in stage.pen.events if event.header.prev and entry.cid in event.header.parents)
+    sent = Events((entry.data, witness.data)), PeerRecords((record(4),))
     others = sorted([key(2).peer_id, key(3).peer_id])
     assert sends(stage.deliver_message(4, PeerRecords((record(4),)))) == [
         (peer, item) for peer in others for item in sent

@@ -199,9 +199,7 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...], 
     _print_credentials(document)
     if "admin" in document["roles"] and not document["invites"]:
         print_message("this machine cannot grant the right to invite; an admin that has it must assign the role again")
-    if warning := document["warning"]:
-        print_message(f"warning: {warning}; upgrade it")
-    elif "server" in roles and not removes:
+    if "server" in roles and not removes:
         offer_servers_as_voters(client)
 
 

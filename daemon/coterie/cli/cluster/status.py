@@ -104,8 +104,6 @@ def _format_singleton_tasks(names: Sequence[str]) -> str:
 
 def _format_voters(status: StatusDocument) -> str:
     """Name the voters, or the reason why results cannot become final."""
-    if outdated := status["to_upgrade"]:
-        return flatten_line(f"results cannot become final until these machines are upgraded: {format_names(outdated)}")
     if status["lacks_history"]:
         return "this machine has lost its history, and does not vote until another one resends it"
     missing = status["missing_voters"]

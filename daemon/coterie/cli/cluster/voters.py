@@ -95,7 +95,3 @@ def _print_voters(document: "VotersDocument", as_json: bool) -> None:
             print_message(f"{name} was restored or lost its database, so its vote does not count yet")
         print_message("if the missing voters will not return, run as an admin: coterie voters set NAME... --force")
         print_message(LOST_ADMIN_HINT)
-    if document["outdated"]:
-        print_message(
-            f"new runs do not become final until these machines are upgraded: {', '.join(document['outdated'])}"
-        )

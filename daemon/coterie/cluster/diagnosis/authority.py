@@ -1,4 +1,4 @@
-"""Describes a run's authority, and the members whose release would not enforce it."""
+"""Describes a run's authority."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -14,10 +14,9 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import Cid, PeerId, UntrustedOrigin
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.authority.approval import get_gate, is_fork_request
-from coterie_protocols.scheduling.authority.trust import FORK_EVENTS, find_untrusted_origin, get_declared_origin
+from coterie_protocols.scheduling.authority.trust import find_untrusted_origin, get_declared_origin
 from coterie_protocols.scheduling.claims.task_facts import list_requesters
 from coterie_protocols.scheduling.runs.run import Run
-from coterie_protocols.sync.messages import UNTRUSTED_CODE_VERSION
 from coterie_protocols.workflow.authority.job_authority import JobAuthority, derive_authority, get_declared_authority
 from coterie_protocols.workflow.blobs.document import decode_trigger_data_untrusted
 from coterie_protocols.workflow.planning.static_contexts import merge_git_metadata
@@ -75,14 +74,13 @@ def explain_authority(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger
     requested = f"; requested by {names}" if (names := name_requesters(replica, run.id, trigger)) else ""
     if is_fork_request(run) and repositories.is_fetched(run):
         limits = "an approved fork gets the strict sandbox, no secrets and a read-only token"
-        return f"a request that runs no code; {limits}{_format_older_workers_caveat(replica)}{requested}"
+        return f"a request that runs no code; {limits}{requested}"
     authority = _derive(replica, run, trigger)
     caches = ""
     if trigger is not None:
         caches = f"; {authority.describe_caches(authority.cache_access)}"
         caches += ", unless `cache-mode` says so" if authority.cache_access != authority.cache_access_max else ""
-    exception = "" if authority.is_trusted else _format_older_workers_caveat(replica)
-    return f"{authority.describe()}{caches}{exception}{requested}"
+    return f"{authority.describe()}{caches}{requested}"
 
 
 def is_restricted(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -> bool:
@@ -95,12 +93,6 @@ def _derive(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -
     if trigger is None:
         return get_declared_authority(op, replica.coterie.repositories.get_provenance(run))
     return derive_authority(op.event, {}, confirm_metadata(trigger.git, run, replica), declared_origin=trigger.origin)
-
-
-def _format_older_workers_caveat(replica: ReplicaQueries) -> str:
-    members = replica.members
-    has_older_worker = any(members.may(peer, "work") for peer in members.find_older_than(UNTRUSTED_CODE_VERSION))
-    return " (older machines do not enforce these limits)" if has_older_worker else ""
 
 
 def name_requesters(replica: ReplicaQueries, run_id: RunId, trigger: PlannedTrigger | None) -> str:
@@ -124,13 +116,9 @@ def name_initiators(replica: ReplicaQueries, initiators: Sequence[PeerId | Perso
     return format_names(names) if names else ""
 
 
-def list_authority_warnings(replica: ReplicaQueries, run: Run, trigger: PlannedTrigger | None) -> tuple[str, ...]:
-    """Warn if older members could take the jobs of an untrusted run, or if a rerun lacks what its first run had."""
+def list_authority_warnings(replica: ReplicaQueries, run: Run) -> tuple[str, ...]:
+    """Warn if a rerun lacks what its first run had."""
     warnings: list[str] = []
-    if ((trigger and trigger.origin) or _may_be_untrusted(replica, run)) and (
-        warning := describe_unsafe_members(replica)
-    ):
-        warnings.append(warning)
     original = replica.runs.get_original(run)
     is_automatic = original.origin and original.origin.trigger_key and not is_fork_request(original)
     is_debug = run.submission is not None and run.submission.op.is_debug  # never reported, whoever requested it
@@ -149,40 +137,9 @@ def list_authority_warnings(replica: ReplicaQueries, run: Run, trigger: PlannedT
     return tuple(warnings)
 
 
-def _may_be_untrusted(replica: ReplicaQueries, run: Run) -> bool:
-    """Return whether a run has untrusted code or asks to approve some.
-
-    Older members do not record who wrote a pull request.
-    """
-    if is_fork_request(run):
-        return True
-    if run.submission is None:
-        return False
-    op, author = run.submission.op, run.submission.header.author
-    return bool(get_declared_origin(op.facts)) or (
-        op.event in FORK_EVENTS and author in replica.members.find_older_than(UNTRUSTED_CODE_VERSION)
-    )
-
-
 def _needs_approval_without_fetch(replica: ReplicaQueries, run: Run, original: Run) -> bool:
     """Return whether a rerun asks for an approval, although it no longer counts as a commit that a poller fetched."""
     if run is original or not any(map(get_gate, run.specs.values())):
         return False
     first, current = map(replica.coterie.repositories.get_provenance, (original, run))
     return first is not None and first.is_fetched and not (current and current.is_fetched)
-
-
-def describe_unsafe_members(replica: ReplicaQueries) -> str:
-    """Name the older members that can run or start the jobs of forks and Dependabot. Return "" if there are none."""
-    members = replica.members
-    older = members.find_older_than(UNTRUSTED_CODE_VERSION)
-    risks = {
-        "run code from forks and Dependabot outside the strict sandbox, and give Dependabot's jobs shared secrets": [
-            peer for peer in older if members.may(peer, "work")
-        ],
-        "start Dependabot's runs with all secrets": [peer for peer in older if members.may(peer, "submit")],
-    }
-    problems = [
-        f"{format_names(sorted(map(members.get_name, peers)))} can {risk}" for risk, peers in risks.items() if peers
-    ]
-    return f"until they are upgraded to 0.4.0, {', and '.join(problems)}" if problems else ""

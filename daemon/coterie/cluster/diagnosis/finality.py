@@ -19,10 +19,7 @@ def explain_finality(replica: ReplicaQueries, run: Run) -> str:
     if state == "final":
         return "forced: an admin replaced the voters of this run" if replica.finality.is_forced(run) else ""
     if state == "unsupported":
-        outdated = replica.members.outdated
-        return (
-            f"results cannot become final until these machines are upgraded: {list_names(outdated)}" if outdated else ""
-        )
+        return ""
     if missing:
         subject = "the result can still change" if state == "provisional" else "the result will be provisional"
         if replica.finality.lacks_history:

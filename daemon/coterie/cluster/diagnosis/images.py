@@ -14,7 +14,6 @@ from coterie_protocols.scheduling.images import (
     list_required_images,
     read_image_record,
 )
-from coterie_protocols.sync.messages import IMAGES_VERSION
 from coterie_protocols.workflow.planning.job_images import select_image_labels
 
 
@@ -31,9 +30,6 @@ def explain_unused_image(replica: ReplicaQueries | Node, id_: RunId, labels: Ite
     label = next(iter(select_image_labels(labels, read_image_record(notes).labels)), None)
     if label is None or run is None or run.submission is None or 0 < claim_ms < notes[LABEL_KEY + label].time_ms:
         return ""
-    members, author = replica.members, run.submission.header.author
-    if author in members.find_older_than(IMAGES_VERSION):
-        return f"{label} has an image, but {members.get_name(author)} submitted the run with a release before 0.5.0"
     return f"{label} has an image, but the run was first submitted by a machine that did not know of it yet"
 
 
@@ -60,11 +56,8 @@ def find_image_rejection(replica: ReplicaQueries, peer: PeerId, spec: TaskSpec) 
 def explain_missing_image(replica: ReplicaQueries | Node, peer: PeerId, id_: str) -> str:
     """Return why a machine does not offer an image, as far as its announcement shows."""
     variants, labels = _get_variants(replica, id_), replica.capacity.get_labels(peer)
-    if peer != replica.me:
-        if (version := replica.members.get_status(peer).version) is None:
-            return "is offline"
-        if version < IMAGES_VERSION:
-            return "runs a release before 0.5.0, which cannot run jobs in images"
+    if peer != replica.me and replica.members.get_status(peer).version is None:
+        return "is offline"
     if not variants:
         return "needs an image that no admin has set"
     if labels.isdisjoint(variants):

@@ -9,7 +9,7 @@ from coterie.cluster.views import ObstacleView
 from coterie.formats.humanize import NAMES_MAX, format_binary_size, format_names
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.names import COMMAND_LABELS, CONTAINERS_LABEL, IMAGE_PLANNING_LABEL, STATE_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, FORMATS_LABEL
 from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
@@ -20,9 +20,11 @@ from coterie_protocols.scheduling.claims.workers import Tags, get_worker_tags, i
 from coterie_protocols.scheduling.lists.jobs import is_dispatcher
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.tasks.task import ClaimRecord, TaskView
-from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
+from coterie_protocols.scheduling.versions import name_release
+from coterie_protocols.sync.messages import DISK, FORMATS_VERSION, RUNNING, MemberUsage
 
 NOT_ACCEPTING_JOBS: Final = "is not accepting jobs: run `coterie status` on it"
+UPGRADE_HINT: Final = "upgrade with `coterie peer upgrade HOST...`"
 
 
 def find_rejections(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> tuple[ObstacleView, ...]:
@@ -116,6 +118,8 @@ def explain_placement(claim: ClaimRecord, replica: ReplicaQueries) -> str:
 
 def _explain_unavailable(replica: ReplicaQueries, peer: PeerId, free: int) -> str:
     """Return why an eligible machine cannot run a job now, or an empty string if it can."""
+    if peer in replica.members.outdated:
+        return f"runs {name_release(replica.members.get_version(peer))}, so no work starts: {UPGRADE_HINT}"
     if not replica.members.is_online(peer):
         return "is offline"
     if pause_reason := replica.capacity.get_pause_reason(peer):
@@ -172,12 +176,8 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     if not capacity.offers(peer, spec.labels):
         if is_dispatcher(spec) and replica.members.is_temporary(peer):
             return "is temporary, so it dispatches no list"
-        if COMMAND_LABELS.intersection(spec.labels):
-            return "runs a release before 0.7.0, which does not support this job's options"
-        if STATE_LABEL in spec.labels:
-            return "runs a release before 0.6.0, which cannot save a job's state"
-        release = "0.5.0" if IMAGE_PLANNING_LABEL in spec.labels else "0.3.0"
-        return f"runs a release before {release}, which would execute this job incorrectly"
+        release = name_release(replica.members.get_version(peer))
+        return f"runs {release}, but this job needs {name_release(FORMATS_VERSION)}: {UPGRADE_HINT}"
     reason = capacity.get_policy_rejection(peer, facts)
     reached_limits = capacity.get_reached_limits(peer, run.submission.header.author, DISK)
     return f"policy: {reason}" if reason else format_limits(reached_limits)
@@ -209,9 +209,32 @@ def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_reje
         return ""
     if replica.runs.is_spare(run, view.spec.id):
         return "a spare, for a machine that becomes available"
+    if hold := replica.members.explain_hold():
+        return hold.describe()
     assert run.submission is not None, "only submitted runs are shown"
     if (tags := get_worker_tags(run.submission.op)) is not None:
         return _explain_worker_wait(tags, view, replica, run)
+    reason = _explain_job_wait(view, replica, run, is_rejected=is_rejected)
+    older = [replica.members.get_name(peer) for peer in _find_too_old(view.spec, replica, run)]
+    if not older:
+        return reason
+    release = name_release(FORMATS_VERSION)
+    upgrade = f"it needs Coterie {release}, which is not on {format_names(sorted(older))}: {UPGRADE_HINT}"
+    if all(rejection for _, rejection in _check_workers(view.spec, replica, run)):
+        return upgrade
+    return f"{reason}; {upgrade}" if reason else ""
+
+
+def _find_too_old(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> list[PeerId]:
+    """Return the members that would run a task if they were upgraded."""
+    if FORMATS_LABEL not in spec.labels:
+        return []
+    unlabeled = replace(spec, labels=tuple(label for label in spec.labels if label != FORMATS_LABEL))
+    able = (peer for peer, rejection in _check_workers(unlabeled, replica, run) if not rejection)
+    return [peer for peer in able if replica.members.get_version(peer) < FORMATS_VERSION]
+
+
+def _explain_job_wait(view: TaskView, replica: ReplicaQueries, run: Run, *, is_rejected: bool) -> str:
     workers = replica.members.find_with_role("work")
     if not workers:
         return "no machine has the `work` role: invite one with that role"
@@ -219,7 +242,7 @@ def explain_queued(view: TaskView, replica: ReplicaQueries, run: Run, *, is_reje
         if offering := [peer for peer in workers if replica.capacity.offers(peer, view.spec.requested_labels)]:
             if any(find_image_rejection(replica, peer, view.spec) for peer in offering):
                 return f"no machine has its image ready: see `coterie explain {run.id}`"
-            return "the machines that offer its labels run an older release: upgrade one of them"
+            return f"no machine may run it: see `coterie explain {run.id}`"
         reason = f"no machine offers the labels {', '.join(view.spec.requested_labels)}"
         gap = _explain_container_gap(run) if CONTAINERS_LABEL in view.spec.requested_labels else ""
         return f"{reason}, and {gap}" if gap else reason

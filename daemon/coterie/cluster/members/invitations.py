@@ -5,7 +5,6 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coterie.cluster.members.views import InviteView
-from coterie.formats.humanize import format_names
 from coterie.node.network.addresses import CIRCUIT, extract_relay_id, is_on_web_port, is_public
 from coterie.node.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339
@@ -27,7 +26,6 @@ from coterie_protocols.membership.invitation import (
     shorten_invitation,
 )
 from coterie_protocols.replica.queries.interface import ReplicaQueries
-from coterie_protocols.sync.messages import TEMPORARY_VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,12 +82,7 @@ def check_temporary_invitation(replica: ReplicaQueries, roles: Iterable[str]) ->
     """Raise UserError unless all members would treat the invited machines as temporary."""
     if set(roles) != {"work"}:
         raise UserError("a temporary machine has only the role work", "omit --role and --server")
-    if older := replica.members.find_older_than(TEMPORARY_VERSION):
-        names = format_names(sorted(map(replica.members.get_name, older)))
-        raise UserError(
-            f"machines before 0.7.0 would make a temporary machine a voter: {names}",
-            "upgrade them with `coterie peer upgrade HOST...`, or remove them",
-        )
+    replica.members.require_no_hold()  # an outdated member would make it a voter
 
 
 def parse_contact(replica: ReplicaQueries, text: str) -> MemberContact:

@@ -9,7 +9,6 @@ from typing import Final, Literal
 import trio
 
 from coterie.cluster.members.lookup import find_member
-from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.readable_secrets import find_readable_secrets, list_sealed_blobs
 from coterie.cluster.members.views import (
     CredentialView,
@@ -29,7 +28,6 @@ from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.repair.departures import Departures
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.cluster.single_machines import describe_older_servers
 from coterie.formats.humanize import format_names
 from coterie.formats.short_names import parse_run_name
 from coterie.node.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
@@ -47,7 +45,6 @@ from coterie_protocols.membership.invitation import (
 )
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.claims.workers import is_singleton_task
-from coterie_protocols.sync.messages import SERVERS_VERSION
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
 Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteView]
@@ -67,7 +64,6 @@ class MembershipService:
     key: SigningKey
     data_dir: Path
     invite: Invite
-    older_releases: OldReleaseTracker
     describe_credential: Callable[[SharedRecord], CredentialView | None] = lambda _: None
     departures: Departures | None = None
 
@@ -85,9 +81,8 @@ class MembershipService:
         was_signer = member in list_signers(self._replica)
         await self.peer.remove(member, self._find_event(since, member) if since else None, reason)
         exposed, unnamed = await self._list_exposed_secrets(member)
-        unaware = self._list_outdated_names()
         lost_files = await self.departures.find_lost() if self.departures else None
-        return RemovalView(member, member_name, exposed, unnamed, unaware, was_signer, credentials, lost_files)
+        return RemovalView(member, member_name, exposed, unnamed, (), was_signer, credentials, lost_files)
 
     async def _list_exposed_secrets(self, member: PeerId) -> tuple[tuple[ReadableSecretView, ...], int]:
         """Return the secrets that a member could decrypt, and the number of runs whose secrets cannot be named."""
@@ -152,16 +147,14 @@ class MembershipService:
             self._replica.coterie.is_valid_issuer(member) or self._replica.coterie.get_issuer_key() is not None
         )
         name = self._replica.members.get_name(member)
-        is_too_old = "server" in current_roles and member in self._replica.members.find_older_than(SERVERS_VERSION)
         return RolesView(
             member,
             name,
             tuple(sorted(current_roles)),
             can_invite,
-            self._list_outdated_names(),
+            (),
             was_signer and "admin" not in current_roles,
             credentials=tuple(item for item in credentials if item not in self._list_credentials(member)),
-            warning=describe_older_servers([name]) if is_too_old else "",
             lost_roles=tuple(sorted(lost_roles)),
         )
 
@@ -200,7 +193,7 @@ class MembershipService:
         if self._replica.capacity.is_draining(member) != on:
             member_name = self._replica.members.get_name(member)
             raise TryLater(
-                f"{member_name} did not acknowledge the request: it may be running an older release",
+                f"{member_name} did not acknowledge the request",
                 "see: coterie peer list",
             )
         return self.get_drain_status(member)
@@ -270,10 +263,6 @@ class MembershipService:
                 "specify another run",
             )
         return min(member_headers, key=lambda header: header.seq).cid
-
-    def _list_outdated_names(self) -> tuple[str, ...]:
-        """Return the names of the members whose release ignores removals and role changes."""
-        return tuple(sorted(self._replica.members.get_name(peer) for peer in self.older_releases.get_members()))
 
 
 def _apply_change(current: frozenset[Role], change: RoleChange, roles: frozenset[Role]) -> frozenset[Role]:

@@ -34,12 +34,12 @@ class SecretResealer:
     key: SigningKey
 
     async def run(self) -> None:
-        """Check the registrations at startup and after each removal, until cancelled."""
+        """Check the registrations at startup and after each removal, until cancelled. A hold postpones this."""
         handled = frozenset[PeerId]()
         with self.node.changes.watch() as changes:
             while True:
                 former = frozenset(self.node.members.former)
-                if former - handled and self.node.me not in former:
+                if former - handled and self.node.me not in former and not self.node.members.outdated:
                     await self._reseal_all(former)
                     handled = former
                 changes.pending.clear()

@@ -136,7 +136,7 @@ class RemovalView:
     """The result of removing a member. `secrets` lists the secrets that it could read, which should be rotated.
 
     `unnamed` counts the runs and workflows whose secrets the removed machine could read but this machine cannot
-    decrypt. `unaware` lists the members that run an older release and therefore still trust the removed machine.
+    decrypt. `unaware` is always empty.
     """
 
     peer: str
@@ -168,7 +168,7 @@ class ReplacementView:
 class RolesView:
     """The current roles of a member. `invites` is true if the member can create valid invitations.
 
-    `unaware` lists the members that run an older release and therefore ignore the change.
+    `unaware` and `warning` are always empty.
     """
 
     peer: str

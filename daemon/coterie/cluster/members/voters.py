@@ -29,7 +29,7 @@ class VotersView:
 
     `named` is whether an admin chose them. `forced_by` is the admin that appointed them without a quorum, if any.
     `pending` lists the next voters while a change waits for a quorum. `outdated` lists the members that must be
-    upgraded before new runs can become final.
+    upgraded or removed before any work starts.
     """
 
     voters: tuple[VoterView, ...]

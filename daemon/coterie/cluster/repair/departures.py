@@ -16,7 +16,6 @@ from coterie.node.ports.network import Unreachable
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, TryLater
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.messages import REPAIR_VERSION
 
 SURVEY_S_MAX: Final = 10.0
 RUNS_SHOWN: Final = 10
@@ -38,8 +37,6 @@ class Departures:
         if not self.node.local.may("admin"):
             raise NotAllowed(f"only an admin may remove {name}", "on that machine, run: coterie leave")
         hint = "or omit --hand-over to remove it without its files"
-        if members.get_version(member) < REPAIR_VERSION:
-            raise TryLater(f"the release on {name} cannot hand over files", f"upgrade it, {hint}")
         if not members.is_online(member):
             raise TryLater(f"{name} is offline, so it cannot hand over its files", f"start it, {hint}")
         try:

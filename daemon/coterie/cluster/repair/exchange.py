@@ -18,7 +18,6 @@ from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run
-from coterie_protocols.sync.messages import COMMAND_VERSION, REPAIR_VERSION
 
 REPAIR_SERVICE: Final = "repair"
 FILES_PER_REQUEST_MAX: Final = 2048
@@ -55,10 +54,9 @@ class RepairClient:
     streams: MemberStreams
 
     def list_members(self) -> list[PeerId]:
-        """Return the other members that can be asked, servers first."""
+        """Return the other members that can be asked, servers first. An outdated one would evict its copies."""
         members = self.replica.members
-        others = (peer for peer in members.online if peer != self.replica.me)
-        able = (peer for peer in others if members.get_version(peer) >= REPAIR_VERSION)
+        able = set(members.online) - {self.replica.me, *members.outdated}
         return sorted(able, key=lambda peer: (not members.may(peer, "server"), peer))
 
     async def compare(self, member: PeerId, cids: Sequence[Cid]) -> set[Cid]:
@@ -197,11 +195,6 @@ class RepairServer:
 def accepts_copies(replica: ReplicaQueries, member: PeerId) -> bool:
     has_role = replica.members.may(member, "work") or replica.members.may(member, "admin")
     return has_role and not replica.members.is_temporary(member) and replica.capacity.fitness.is_fit(member)
-
-
-def can_hold(replica: ReplicaQueries, member: PeerId, file: File) -> bool:
-    """Return whether a member's copy would count. An earlier release would evict an attached file as unreferenced."""
-    return not file.series or replica.members.get_version(member) >= COMMAND_VERSION
 
 
 def _split(files: Iterable[File]) -> Iterator[tuple[File, ...]]:

@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.cluster.repair.exchange import RepairClient, RepairServer, accepts_copies, can_hold
+from coterie.cluster.repair.exchange import RepairClient, RepairServer, accepts_copies
 from coterie.cluster.repair.local_files import File, LocalFiles
 from coterie.cluster.repair.views import HandOverView, SingleCopiesView
 from coterie.cluster.retention.eviction import DAY_S
@@ -183,8 +183,7 @@ class Repairer:
             self._record_holder(single.pop(cid), holder)
 
         for member in self._list_receivers():
-            files = [file for file in single.values() if can_hold(self._node, member, file)]
-            files.sort(key=lambda file: (file.is_required, file.used_ms), reverse=True)
+            files = sorted(single.values(), key=lambda file: (file.is_required, file.used_ms), reverse=True)
             try:
                 await self.client.offer(member, files, is_urgent, partial(record_copy, member))
             except Unreachable as error:
@@ -200,7 +199,7 @@ class Repairer:
         self._holders = {
             cid: peer
             for cid, peer in self._holders.items()
-            if cid in files and peer in counted and self._knows_series(peer, files[cid])
+            if cid in files and peer in counted and self._knows_series(files[cid])
         }
         self._series = {cid: series for cid, series in self._series.items() if cid in self._holders}
         members = list(filterfalse(self._node.members.is_temporary, self.client.list_members()))
@@ -221,12 +220,12 @@ class Repairer:
         else:
             self._series.pop(file.cid, None)
 
-    def _knows_series(self, holder: PeerId, file: File) -> bool:
-        return can_hold(self._node, holder, file) and self._series.get(file.cid, frozenset()).issuperset(file.series)
+    def _knows_series(self, file: File) -> bool:
+        return self._series.get(file.cid, frozenset()).issuperset(file.series)
 
     async def _compare(self, member: PeerId, files: list[File]) -> bool:
         """Record which of these files a member has, and return whether it has answered."""
-        attached = [file for file in files if file.series and can_hold(self._node, member, file)]
+        attached = [file for file in files if file.series]
         try:
             stored = await self.client.compare(member, [file.cid for file in files if not file.series])
             stored |= await self.client.attach(member, attached)

@@ -11,7 +11,7 @@ from pathlib import Path
 import structlog
 import trio
 
-from coterie.cluster.repair.exchange import can_hold, rank_holders
+from coterie.cluster.repair.exchange import rank_holders
 from coterie.cluster.repair.local_files import File, LocalFiles
 from coterie.cluster.repair.repairer import Repairer
 from coterie.node.interface import Node
@@ -84,7 +84,7 @@ class RunBlobs:
 
     def _rank_receivers(self, file: File, run: Run) -> list[PeerId]:
         """The submitter comes first. It is about to read the blob, which then crosses the network only once."""
-        members = [member for member in self.repairer.client.list_members() if can_hold(self.node, member, file)]
+        members = self.repairer.client.list_members()
         submitter = run.origin.submitter if run.origin is not None else None
         first = [member for member in members if member == submitter and self.node.capacity.fitness.is_fit(member)]
         return first + rank_holders(self.node, set(members) - set(first), file.cid)

@@ -6,7 +6,6 @@ from typing import Final
 
 import trio
 
-from coterie.cluster.diagnosis.rule_support import describe_ignored_patterns, describe_ignored_rules
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.views import EnvironmentView
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
@@ -45,7 +44,7 @@ class EnvironmentService:
 
     def _build_view(self, repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
         is_pattern = self.store.is_pattern(repository, name)
-        return build_environment_view(self.replica, repository, name, rules, is_pattern=is_pattern)
+        return build_environment_view(repository, name, rules, is_pattern=is_pattern)
 
     def remove(self, name: str, repository: str = "") -> None:
         """Delete the rules of an environment. May raise NotFound or DiskFailed."""
@@ -75,7 +74,6 @@ class EnvironmentService:
 
 
 def build_environment_view(
-    replica: ReplicaQueries,
     repository: str,
     name: str,
     rules: EnvironmentRules,
@@ -83,10 +81,8 @@ def build_environment_view(
     is_shared: bool = False,
     is_pattern: bool = False,
 ) -> EnvironmentView:
-    warnings = tuple(describe_ignored_rules(replica, rules, is_shared=is_shared))
-    warnings += tuple(describe_ignored_patterns(replica)) if is_shared and is_pattern else ()
     settings = rules.branches, rules.tags, rules.approvers, rules.protected, rules.prevent_self_review
-    return EnvironmentView(name, repository, *settings, is_shared=is_shared, warnings=warnings, is_pattern=is_pattern)
+    return EnvironmentView(name, repository, *settings, is_shared=is_shared, is_pattern=is_pattern)
 
 
 def find_runs_awaiting_approval(replica: ReplicaQueries) -> Iterator[str]:

@@ -15,7 +15,6 @@ from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_
 from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.lineage import has_foreign_files, has_same_files
-from coterie.cluster.runs.release_needs import require_state_approvers
 from coterie.cluster.runs.rerun_approvals import renew_approvers
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
@@ -23,7 +22,7 @@ from coterie.cluster.view_builders import find_task_specs
 from coterie.cluster.views import RUN_CHARS_SHOWN
 from coterie.node.ports.blobs import Blobs
 from coterie.node.transfer.blob_fetcher import BlobFetcher
-from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_blobs
+from coterie_protocols.clock.ops import Rerun, Submit, get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotAllowed, NotARecipient, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -34,7 +33,6 @@ from coterie_protocols.scheduling.authority.trust import describe_origin
 from coterie_protocols.scheduling.lists.jobs import is_dispatcher
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run
-from coterie_protocols.sync.messages import RERUN_JOBS_VERSION
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import PlannedJob, Submission
@@ -104,22 +102,14 @@ class RerunPlanner:
         assert template.submission is not None, "lookups return only submitted runs"
         op = template.submission.op
         if request.pause_s:
-            require_debuggable(op.guarantee, self.replica)
+            require_debuggable(op.guarantee)
         submission = await self.fetch_plan(run)
         if refusal := find_rerun_refusal(run, self.replica, self.blobs):
             raise refusal
         if request.secrets and (submission.git.is_shadow or not self._is_own_submission(run)):
             self._require_trusted_code(run, submission, request)
         attempt, (job, *others) = self.replica.runs.get_next_attempt(run), self._resolve_jobs(run, submission, request)
-        has_rules_v3 = self.replica.members.rules_version >= RULES_V3
-        if not has_rules_v3 and any(task.role or task.always for task in op.tasks):
-            names = ", ".join(map(self.replica.members.get_name, self.replica.members.outdated))
-            raise UserError(
-                f"run {run.id} cannot be rerun while these machines have an older release: {names}",
-                "upgrade them, or submit the workflow again",
-            )
-        first = get_first_run(template) if has_rules_v3 else None
-        rerun = Rerun(run.id, attempt, request.failed, job, first, tuple(others))
+        rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(template), tuple(others))
         self._require_jobs(run, rerun)
         original, submission = submission, replace(submission, git=submission.git.with_pause(request.pause_s))
         if not self._keeps_fetch(run, request):
@@ -133,7 +123,6 @@ class RerunPlanner:
             shared = self.submitter.select_shared_rules(submission)
             repeated_tasks = self.replica.runs.select_tasks_to_rerun(run, rerun)
             op, submission = renew_approvers(op, submission, shared, run, repeated_tasks)
-            require_state_approvers(submission, self.replica)
         if not request.pause_s or self._is_own_submission(run):
             secrets = self._reseal_secrets(original, author, request, is_foreign)
             submission = replace(submission, secrets=secrets, shared_secrets=_list_shared_secrets(original, request))
@@ -148,7 +137,7 @@ class RerunPlanner:
             preferred=(),
             rerun=rerun,
         )
-        rerun_op = self.submitter.reserve_packed_tree(rerun_op, submission.approvers.values())
+        rerun_op = self.submitter.reserve_packed_tree(rerun_op)
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
 
@@ -232,16 +221,9 @@ class RerunPlanner:
     def _resolve_jobs(self, run: Run, submission: Submission, request: RerunRequest) -> list[str]:
         """Return the distinct jobs that the request names, or `[""]` if it names none. May raise UserError."""
         named = {self._resolve_job(run, submission, job) for job in (request.job, *request.jobs) if job}
-        # Members of 0.6.0 do not know that a dispatcher needs its pilots, and would record their earlier results.
+        # A dispatcher runs no items without its pilots.
         pilots = {name_pilots(job) for job in named if job in run.specs and is_dispatcher(run.specs[job])}
-        jobs = sorted(named | pilots)
-        if len(jobs) > 1 and (older := self.replica.members.find_older_than(RERUN_JOBS_VERSION)):
-            names = ", ".join(map(self.replica.members.get_name, older))
-            raise UserError(
-                f"several jobs cannot be selected while these machines have an older release: {names}",
-                "upgrade them, or rerun one job at a time",
-            )
-        return jobs or [""]
+        return sorted(named | pilots) or [""]
 
     def _resolve_job(self, run: Run, submission: Submission, job: str) -> str:
         """Resolve the user's job name to a job key, or to the ID of one matrix job. May raise NotFound."""

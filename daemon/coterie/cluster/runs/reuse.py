@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 
 import trio
 
-from coterie.formats.humanize import format_names
 from coterie.node.ports.reuse import Probe
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.op_limits import find_op_error
@@ -27,13 +26,13 @@ from coterie_protocols.scheduling.runs import reuse
 from coterie_protocols.scheduling.runs.reuse import Candidate, Demand, Verdict
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.triggers.workflow_starter import CHAIN_MAX, parse_activity_key
-from coterie_protocols.sync.messages import REUSE_VERSION
 
 RUNS_COMPARED_MAX: Final = 16
 """The number of the newest runs of a workflow and tree whose results are considered."""
 PROBE_S_MAX: Final = 30.0
+_OLDER_RULES: Final = "its run follows the rules of an older release"
 _OLDER_POLLER: Final = "a member with an older release started its run"
-"""A 0.4.0 worker's note for a run without a tree. A newer poller omits the tree too, to keep it from reusing jobs."""
+"""A 0.4.0 worker's note for a run without a tree."""
 
 
 class _Result(NamedTuple):
@@ -60,7 +59,7 @@ class ResultFinder:
         repository = repositories.get(provenance.repository_id) if provenance else None
         if not (run and run.submission and provenance and repository) or repository.mode != "added":
             return None
-        obstacle = self._find_older_members(run) or self._find_run_obstacle(run, provenance)
+        obstacle = _OLDER_RULES if run.sequence is None else self._find_run_obstacle(run, provenance)
         refusal = obstacle or reuse.find_trigger_obstacle(run.submission.op)
         earlier = [] if refusal else list(self._iter_results(run, task.task, provenance, provenance.tree))
         if candidates := tuple(self._iter_candidates(run, provenance, earlier)):
@@ -96,11 +95,6 @@ class ResultFinder:
         if own is None or original is None or own.op.source != original.op.source:
             return "it is part of a rerun with other files"
         return reuse.find_run_obstacle(own.op, provenance)
-
-    def _find_older_members(self, run: Run) -> str:
-        if older := self.replica.members.find_older_than(REUSE_VERSION):
-            return f"{format_names(sorted(map(self.replica.members.get_name, older)))} must be upgraded to 0.5.0 first"
-        return "its run follows the rules of an older release" if run.sequence is None else ""
 
     def _iter_results(self, run: Run, task: str, own: Provenance, tree: str) -> Iterator[_Result]:
         """Yield the task's results in the other runs of its repository and workflow for a tree."""

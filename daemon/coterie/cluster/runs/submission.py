@@ -1,7 +1,7 @@
 """Turns a submission request into a `Submit` op: plans the workflow and stores the plan."""
 
 import secrets
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -15,7 +15,6 @@ from coterie.cluster.diagnosis.scheduling import format_limits
 from coterie.cluster.repository_lookup import find_repository, mark_dependabot_commit
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.large_inputs import attach_large_inputs
-from coterie.cluster.runs.release_needs import attach_images, declare_state
 from coterie.cluster.runs.splitter import Splitter
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -25,7 +24,7 @@ from coterie.sandbox.untrusted_files import create_temporary_tree
 from coterie.source.extraction import is_pack_only
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.op_limits import find_op_error
-from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
+from coterie_protocols.clock.ops import ExecutionGuarantee, Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, TryLater, UserError
@@ -33,8 +32,9 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
+from coterie_protocols.scheduling.images import IMAGES_TOPIC, read_image_record
 from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
-from coterie_protocols.sync.messages import DISK, PACKED_TREES_VERSION, QUEUED
+from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.authority.environment_rules import Rules
 from coterie_protocols.workflow.authority.environments import (
     build_gates,
@@ -58,8 +58,10 @@ from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.planning.calls import WORKFLOWS_DIR
 from coterie_protocols.workflow.planning.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.planning.inputs import DISPATCH, resolve_inputs
+from coterie_protocols.workflow.planning.job_images import pin_images
 from coterie_protocols.workflow.planning.plan import plan_jobs, read_workflow, resolve_event
 from coterie_protocols.workflow.planning.run_options import check_matrix, is_other_platform, select_jobs
+from coterie_protocols.workflow.planning.state_jobs import mentions_state
 from coterie_protocols.workflow.planning.static_contexts import (
     build_static_github_context,
     complete_payload,
@@ -125,7 +127,7 @@ class Submitter:
         May raise InvalidWorkflow or UserError.
         """
         if request.pause_s:
-            require_debuggable(request.care, self._replica)
+            require_debuggable(request.care)
         request = self.attach_provenance(request, provenance)
         request = replace(request, git=request.git.with_pause(request.pause_s))
         request = await self.resolve_called_workflows(apply_event_context(request), find_shared)
@@ -133,27 +135,14 @@ class Submitter:
         op = plan_submission(
             request, source, self._blobs, values, self._replica, trigger_key, self.skips_other_platforms
         )
-        approvers = (rules.approvers for rules in values.rules.values())
-        return await self.split_tests(self.reserve_packed_tree(op, approvers) if provenance is None else op)
+        return await self.split_tests(self.reserve_packed_tree(op) if provenance is None else op)
 
     async def split_tests(self, op: Submit) -> Submit:
         return await self._splitter.split_tests(op) if self._splitter else op
 
-    def reserve_packed_tree(self, op: Submit, approvers: Iterable[Collection[PeerId]]) -> Submit:
-        """Keep older members from a run whose files are only in a Git pack. Raise UserError if one is an approver.
-
-        An approver writes the tasks that replace a gate, and an older one would not reserve them.
-        """
-        if not self._is_pack_only(op.source):
-            return op
-        members = self._replica.members
-        if older := set[PeerId]().union(*approvers).intersection(members.find_older_than(PACKED_TREES_VERSION)):
-            names = ", ".join(sorted(map(members.get_name, older)))
-            raise UserError(
-                f"the source tree was packed for 0.4.0, but these approvers have an older release: {names}",
-                "upgrade them, or submit the workflow again",
-            )
-        return reserve_run(op)
+    def reserve_packed_tree(self, op: Submit) -> Submit:
+        """Add the labels of a run whose files are only in a Git pack (SPEC.md, section 14.1)."""
+        return reserve_run(op) if self._is_pack_only(op.source) else op
 
     def _is_pack_only(self, source: Cid | None) -> bool:
         if source is None or not self._blobs.has(source):
@@ -290,17 +279,11 @@ class Submitter:
         )
 
 
-def require_debuggable(care: ExecutionGuarantee, replica: ReplicaQueries) -> None:
+def require_debuggable(care: ExecutionGuarantee) -> None:
     """Raise UserError if a run cannot be a debug run."""
     if care == "at-most-once":
         raise UserError(
             "an at-most-once run cannot be debugged, because steps may be retried", "submit it without --care"
-        )
-    if replica.members.rules_version < RULES_V3:
-        names = ", ".join(map(replica.members.get_name, replica.members.outdated))
-        raise UserError(
-            f"these machines have an older release, which would report a debug run as a real result: {names}",
-            "upgrade them, or debug on this machine: coterie run --shell-on-failure",
         )
 
 
@@ -334,9 +317,11 @@ def plan_submission(
         options = _build_options(request, replica, skips_other_platforms)
         options = replace(options, has_pattern_secrets=run_values.has_pattern_secrets)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
-        submission = attach_images(restrict_environments(submission, authority), replica)
-        submission = declare_state(submission, replica)
-        gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
+        images = read_image_record(replica.coterie.get_notes(IMAGES_TOPIC)).labels
+        submission = pin_images(restrict_environments(submission, authority), images)
+        if mentions_state(submission.files.values()):
+            submission = replace(submission, options=replace(submission.options, has_state=True))
+        gates = build_gates(submission, authority.approvers, request.placement == "job")
     plan = submission.plan
     inputs = {name: value for name, value in request.inputs.items() if name != ON_BEHALF_OF_INPUT}
     op = Submit(
@@ -383,9 +368,8 @@ def _build_options(request: SubmitRequest, replica: ReplicaQueries, skips_by_def
     choices = (request.skip_other_platforms, skips_by_default, provenance is not None and provenance.is_added)
     skips = next(choice for choice in choices if choice is not None)
     offered = list_offered_platforms(replica) if skips else ()
-    has_rules_v3 = replica.members.rules_version >= RULES_V3
     name_style = provenance.host_type if provenance is not None and provenance.moved_as else ""
-    return RunOptions(request.matrix, request.env, skips, offered, has_rules_v3, name_style)
+    return RunOptions(request.matrix, request.env, skips, offered, has_rules_v3=True, name_style=name_style)
 
 
 def list_offered_platforms(replica: ReplicaQueries) -> tuple[str, ...]:
@@ -440,7 +424,7 @@ def _build_submission(
     if git.is_shadow:
         submission = skip_jobs_with_effects(submission)
     check_matrix(options.matrix, submission.plan.jobs)
-    if options.has_rules_v3 and request.placement == "job":
+    if request.placement == "job":
         return submission
     jobs = tuple(add_called_labels(submission, job) for job in submission.plan.jobs)
     return replace(submission, plan=replace(plan, jobs=jobs))

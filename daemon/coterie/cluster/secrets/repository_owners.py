@@ -10,11 +10,9 @@ from typing import Final
 
 from coterie.cluster.repository_records import update_notes
 from coterie.node.interface import Node
-from coterie_protocols.errors import TryLater
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
 from coterie_protocols.scheduling.repositories import Repository, build_topic
-from coterie_protocols.sync.messages import OWNERS_VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 OWNERS: Final = "owners"
@@ -63,16 +61,6 @@ def mark_unconfirmed_owner(replica: ReplicaQueries, git: RunMetadata) -> RunMeta
     if has_unrecorded_owner or has_unconfirmed_owner(replica, repository):
         return git | RunMetadata(unconfirmed_owner="true")
     return git
-
-
-def require_withholding_support(replica: ReplicaQueries, name: str) -> None:
-    """Raise TryLater if a machine could run a repository's job with the shared secrets, whoever owns it."""
-    members = replica.members
-    older = [peer for peer in members.find_older_than(OWNERS_VERSION) if members.may(peer, "work")]
-    if older:
-        names = ", ".join(sorted(map(members.get_name, older)))
-        problem = f"the owner of {name} has changed, and these machines are too old to withhold its secrets: {names}"
-        raise TryLater(problem, advise_confirmation(name))
 
 
 def advise_confirmation(name: str) -> str:

@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.secrets.repository_owners import mark_unconfirmed_owner, require_withholding_support
+from coterie.cluster.secrets.repository_owners import mark_unconfirmed_owner
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
 from coterie_protocols.errors import TryLater
@@ -63,8 +63,7 @@ def resolve_run_values(
 ) -> RunValues:
     """Return only the values that the run can read, with the secrets sealed for the members that run jobs.
 
-    Shared secrets are left to the machine that runs the job. Members of older releases cannot resolve them, so while
-    there are any, the run carries copies and is sealed only for the readers of those secrets. May raise UserError.
+    Shared secrets are left to the machine that runs the job. May raise UserError.
     """
     if used.environments - {""} and replica.finality.awaits_lost_events:
         raise TryLater(
@@ -75,25 +74,18 @@ def resolve_run_values(
     rules = _merge_rules(own.rules, selection.rules, request)
     selection = replace(selection, secrets=tuple(_filter_outranked(selection.secrets, own, own.secrets)))
     git = mark_unconfirmed_owner(replica, request.git)
-    if git.unconfirmed_owner and selection.secrets:
-        require_withholding_support(replica, git.repository_name)
     authority = derive_authority(
         request.event, request.payload, git, rules, environments=used.environments, shared=selection
     )
     shared_variables = {record: record.content for record in _filter_outranked(selection.variables, own, own.variables)}
     variables = apply_overrides(_overlay(own.variables, shared_variables), request.variables)
-    shared_secrets = {
-        record: shared.decrypt(record) if replica.members.outdated else None
-        for record in selection.secrets
-        if authority.is_trusted and authority.allows_secrets(record.environment)
-    }
+    shared_secrets = dict.fromkeys(
+        record for record in selection.secrets if authority.is_trusted and authority.allows_secrets(record.environment)
+    )
     values = apply_overrides(authority.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
     if authority.is_fetched and authority.gets_credentials:
         _log_unset_secrets(request, used, authority, {record.name for record in shared_secrets}.union(*values.values()))
-    readers = (shared.list_readers(record) for record, value in shared_secrets.items() if value is not None)
-    workers = replica.members.find_with_role("work")
-    # If no worker is a reader, the run waits like any other run that no policy allows.
-    recipients = sorted(set(workers).intersection(*readers)) or ([replica.me] if workers else [])
+    recipients = sorted(replica.members.find_with_role("work"))
     return RunValues(
         used.select_variables(authority.filter_variables(variables)),
         seal_for_members(used.select_secrets(values), replica.me, recipients),

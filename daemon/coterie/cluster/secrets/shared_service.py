@@ -9,7 +9,6 @@ from typing import Final, TypeVar
 
 import trio
 
-from coterie.cluster.diagnosis.rule_support import OLDER_MEMBERS_HINT, describe_ignored_patterns
 from coterie.cluster.runs.approvals import EnvironmentService, build_environment_view
 from coterie.cluster.secrets.clone_rules import build_clone_error, find_exposed_origin, is_known_as
 from coterie.cluster.secrets.environment_store import validate_rules
@@ -269,12 +268,10 @@ class SharedValueService:
         return replace(record, repository_id=recorded.id, repository_name=recorded.bound_name)
 
     def _check_pattern(self, record: SharedRecord) -> SharedRecord:
-        """Raise UserError if a pattern is invalid, or if a member would ignore a new record for it."""
+        """Raise UserError if a pattern is invalid."""
         if not re.fullmatch(f"[!-~]{{1,{PATTERN_CHARS_MAX}}}", record.pattern):
             hint = f"use at most {PATTERN_CHARS_MAX} ASCII characters, without spaces"
             raise BadValue(f"invalid pattern {record.pattern[:80]!r}", hint)
-        for problem in () if record.id in self.store.records.read_all() else describe_ignored_patterns(self.node):
-            raise UserError(problem, f"name each repository, or {OLDER_MEMBERS_HINT}")
         return record
 
     def _require_admin(self, kind: SharedKind) -> None:
@@ -448,7 +445,7 @@ class SharedValueService:
 
     def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
         scope, rules = (self._get_repository_name(record), record.environment), read_rules(record)
-        view = build_environment_view(self.node, *scope, rules, is_shared=True, is_pattern=bool(record.pattern))
+        view = build_environment_view(*scope, rules, is_shared=True, is_pattern=bool(record.pattern))
         return replace(view, is_orphaned=self.store.namesakes.is_orphaned(record))
 
 

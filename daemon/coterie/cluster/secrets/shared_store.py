@@ -24,7 +24,6 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.policy import Policy, may_run_repository
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
-from coterie_protocols.sync.messages import PATTERNS_VERSION
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secrets.sealed_secrets import RANDOM_BYTES
 from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage
@@ -136,18 +135,13 @@ class SharedStore:
     def _list_repository_names(self, record: SharedRecord) -> tuple[str, ...]:
         """Return the names under which policies see the runs of a secret's repository."""
         repositories = self._replica.coterie.repositories
-        # An older member takes a pattern for a name. If the readers differed, each would undo the other's copies.
-        if record.pattern and not self._has_older_pollers():
+        if record.pattern:
             return record.pattern, *(item.name.lower() for item in repositories if record.selects(item))
         repository = repositories.get(record.repository_id)
         if repository is None:
             return (record.repository_name,) if record.repository_id else ()
         is_directory = repository.host_type == "directory"
         return repository.name.lower(), *((repository.full_name.lower(),) if is_directory else ())
-
-    def _has_older_pollers(self) -> bool:
-        older = self._replica.members.find_older_than(PATTERNS_VERSION)
-        return any(map(self._replica.coterie.repositories.is_poller, older))
 
     def decrypt(self, record: SharedRecord) -> str | None:
         """Return the value of a secret, or None if it is not encrypted for this machine."""
@@ -204,9 +198,11 @@ class SharedStore:
         members = self._replica.members
         roles = members.find_with_role("admin"), members.find_with_role("work")
         repositories = list(self._replica.coterie.repositories)
-        return roles, self._get_policies(online_only=True), repositories, self._has_older_pollers()
+        return roles, self._get_policies(online_only=True), repositories, members.outdated
 
     async def _reseal_outdated(self, node: Node) -> None:
+        if self._replica.members.outdated:
+            return  # such a member may compute other readers, and each would then undo the other's copies
         me, is_poller = self._replica.me, self._replica.coterie.repositories.is_poller
         preceding = {peer for peer in self._replica.members.online if peer < me and is_poller(peer)}
         outdated = [record for record in self.records.read_all().values() if self._is_outdated(record)]

@@ -67,7 +67,7 @@ class AutomaticSubmitter:
 def find_cursor_topic(replica: ReplicaQueries, op: Submit) -> str | None:
     """Return the topic of the transitions of a run's repository, or None if the run cannot have any."""
     provenance = op.facts.provenance if op.facts else None
-    if provenance is None or not provenance.is_fetched or not replica.transitions.is_enabled:
+    if provenance is None or not provenance.is_fetched:
         return None
     repository = replica.coterie.repositories.get(provenance.repository_id)
     is_poller = replica.coterie.repositories.is_poller(replica.me)

@@ -41,7 +41,6 @@ from coterie_protocols.workflow.model import InputSpec, Plan
 from coterie_protocols.workflow.planning.calls import CALL
 from coterie_protocols.workflow.planning.inputs import resolve_inputs
 from coterie_protocols.workflow.planning.plan import plan_workflow, read_workflow
-from coterie_protocols.workflow.planning.state_names import has_named_state
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 CRON_CHARS_MAX: Final = 200
@@ -122,9 +121,6 @@ class WorkflowRegistry:
         submit = self.submitter.attach_provenance(submit, provenance)
         submit = await self.submitter.resolve_called_workflows(submit, find_shared)
         plan = _validate_registration(submit)
-        # A poller would not try again after the upgrade, so a repository's workflow is refused at each run instead.
-        if provenance is None and has_named_state(plan):
-            self._node.members.require_named_state()
         name = name or self._choose_name(plan.name, submit.git)
         schedules = tuple(dict.fromkeys(pair for trigger in plan.triggers for pair in trigger.schedules))
         if len(name) > NAME_CHARS_MAX or any(len(cron) > CRON_CHARS_MAX for cron, _ in schedules):

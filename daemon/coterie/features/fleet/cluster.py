@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from coterie.client.calls.client import Client
 from coterie.features.fleet import host_program
 from coterie.features.fleet.host import Host
+from coterie.features.fleet.outdated import find_outdated
 from coterie.formats.generated_steps import CHECK_NAME
+from coterie.formats.humanize import format_names
 from coterie_protocols.errors import TryLater, UserError
 
 if TYPE_CHECKING:
@@ -78,6 +80,8 @@ def run_first_job(client: Client, member: "MemberDocument") -> str:
         return "is online, but drained until `coterie peer drain --end`"
     if "work" not in member["roles"] or not member["slots"] or member.get("paused"):
         return "is online, but takes no jobs now"
+    if outdated := sorted(item["name"] for item in find_outdated(client)):
+        return f"is online, but starts no work before the upgrade of {format_names(outdated)}"
     if member["free"] <= 0:
         return "is running jobs"
     command = [sys.executable, "-P", "-m", "coterie.cli", "--socket", client.address]

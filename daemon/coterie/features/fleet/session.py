@@ -15,6 +15,7 @@ from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client, DaemonNotRunning
 from coterie.features.fleet.adding import Addition, AddOptions, prepare
 from coterie.features.fleet.host import Host
+from coterie.features.fleet.outdated import find_outdated, require_all_outdated
 from coterie.features.fleet.payload import build_payload
 from coterie.features.fleet.progress import Advice, Progress
 from coterie.features.fleet.upgrading import upgrade_host
@@ -137,6 +138,8 @@ def upgrade_hosts(client: Client | None, destinations: Sequence[str], *, as_json
     def upgrade(host: Host) -> bool:
         progress.make_way_for_prompt()
         host.connect()
+        if host.destination == destinations[0] and host.facts["status"]:  # without a daemon, it fails unchanged
+            _check_outdated_members(client or Client(Path(str(host.remote_socket))), host, destinations[1:])
         upgrade_host(host, client, payload, progress)
         return True
 
@@ -152,3 +155,18 @@ def upgrade_hosts(client: Client | None, destinations: Sequence[str], *, as_json
                 print_message(f"{host.destination} may still be draining; repeat the command to finish its upgrade")
                 raise
     return progress.conclude("coterie.peer-upgrade/1")
+
+
+def _check_outdated_members(client: Client, first: Host, others: Sequence[str]) -> None:
+    """Raise UserError unless the hosts include every outdated member."""
+    if not find_outdated(client):
+        return  # this saves a second login on each host
+    statuses = [first.facts["status"]]
+    for host in map(Host, others):
+        with closing(host):
+            try:
+                host.connect()
+            except UserError as error:
+                raise UserError(f"nothing was upgraded; {host.destination}: {error.message}", error.hint) from None
+            statuses.append(host.facts["status"])
+    require_all_outdated(client, {status["peer"] for status in statuses if status})

@@ -9,7 +9,7 @@ from typing import Final, Literal
 from coterie.cluster.diagnosis.images import explain_missing_image
 from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.images.manifest import MANIFEST_BYTES_MAX, Manifest
-from coterie.formats.humanize import format_binary_size, format_names
+from coterie.formats.humanize import format_binary_size
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
@@ -23,7 +23,6 @@ from coterie_protocols.scheduling.images import (
     compute_image_id,
     read_image_record,
 )
-from coterie_protocols.sync.messages import IMAGES_VERSION
 
 _LABEL: Final = re.compile(r"(?!coterie-)[a-z0-9][a-z0-9._-]{0,63}")
 
@@ -77,7 +76,7 @@ class ImageService:
         return read_image_record(self.node.coterie.get_notes(IMAGES_TOPIC))
 
     def describe(self) -> ImagesView:
-        record, members = self._read_record(), self.node.members
+        record = self._read_record()
         images = tuple(
             LabelImageView(
                 label,
@@ -89,16 +88,12 @@ class ImageService:
             )
             for label, id_ in record.labels.items()
         )
-        older = [
-            members.get_name(peer) for peer in members.find_older_than(IMAGES_VERSION) if members.may(peer, "submit")
-        ]
-        warning = f"runs that start on an older release use no images: upgrade {format_names(sorted(older))}"
         unoffered = (
             f"no machine offers the label {image.label}; if it is misspelled: coterie image remove {image.label}"
             for image in images
             if not image.machines
         )
-        return ImagesView(images, (*([warning] if older and images else ()), *unoffered))
+        return ImagesView(images, tuple(unoffered))
 
     def _describe_machines(self, label: str, id_: str) -> tuple[ImageMachineView, ...]:
         node, machines = self.node, list[ImageMachineView]()

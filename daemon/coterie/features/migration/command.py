@@ -86,7 +86,7 @@ def migrate(
     step, client = steps[0] if steps else "plan", get_client(socket)
     token = read_token() if with_token else ""
     request: dict[str, object] = {"location": location, "token": token, "step": step, "workflows": files}
-    request |= {"shared": True} if shared else {}  # an older daemon rejects the key
+    request["shared"] = shared
     if has_wildcard(location):
         migration = OrganizationMigration(client, request, files)
         if migration.run(yes=yes, allows_unset_secrets=allow_unset_secrets, as_json=as_json) and step in _NEXT:
@@ -180,7 +180,7 @@ def _list_advice(document: MigrationDocument, kind: _Advice) -> list[str]:
     """Return each remedy or warning once, after the workflows that it concerns."""
     files: dict[str, dict[str, None]] = {}
     for item in document["workflows"]:
-        for text in item.get(kind, ()) if item["mode"] != "moved" or kind == "warnings" else ():  # 0.4.0 sends none
+        for text in item.get(kind, ()) if item["mode"] != "moved" or kind == "warnings" else ():
             files.setdefault(text, {})[item["file"]] = None
     return [f"{', '.join(names)}: {text}" for text, names in files.items()]
 

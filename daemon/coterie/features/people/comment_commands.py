@@ -73,8 +73,8 @@ class CommentCommands:
         """Execute the new commands, and return any problem. This costs no request unless a pull request has changed."""
         if not repository.comment_commands.isdecimal() or not pulls:
             return ""
-        if api.token is None or not self.people.node.transitions.is_enabled:
-            return "comment commands need a token, and 0.4.0 or later on every machine"
+        if api.token is None:
+            return "comment commands need a token"
         activity = {number: (pull.get("updated_at"), pull.get("comments")) for number, pull in pulls.items() if pull}
         memory, fingerprint = self._memories.setdefault(repository.id, _Memory()), (activity, api.token.digest)
         if memory.fingerprint != fingerprint:

@@ -22,13 +22,12 @@ from coterie.features.state.transfer import (
     open_channel,
     send_tree,
 )
-from coterie.features.state.verification import OlderHolders, read_remote_tree, to_age
+from coterie.features.state.verification import to_age
 from coterie.formats.humanize import format_binary_size, truncate_to_line
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.names import PeerId
-from coterie_protocols.sync.messages import STATE_VERSION
 
 STATE_SERVICE: Final = "state"
 SLOTS_MAX: Final = 128
@@ -83,12 +82,9 @@ class StateClient:
     node: Node
     streams: MemberStreams
     store: StateStore
-    _older: OlderHolders = field(default_factory=OlderHolders)
 
     def list_members(self) -> list[PeerId]:
-        """Return the other members whose release can hold saves."""
-        members = self.node.members
-        return [peer for peer in members if peer != self.node.me and members.get_version(peer) >= STATE_VERSION]
+        return [peer for peer in self.node.members if peer != self.node.me]
 
     def list_receivers(self) -> list[PeerId]:
         online = filter(self.node.members.is_online, self.list_members())
@@ -105,10 +101,8 @@ class StateClient:
             try:
                 async with self._connect(member, _Request("list", tuple(slots), None, to_age(since))) as channel:
                     answer = await _receive_answer(channel)
-                if since is not None and not answer.is_verified:
-                    for slot in filter(answer.get, slots):
-                        await self._older.verify(member, slot, since, partial(self._read_copy, member, slot))
-                answers[member] = answer
+                if since is None or answer.is_verified:
+                    answers[member] = answer
             except Unreachable as error:
                 log.debug("cannot list saves", peer=member, reason=str(error))
 
@@ -117,10 +111,6 @@ class StateClient:
                 for member in filter(self.node.members.is_online, self.list_members()):
                     nursery.start_soon(ask, member)
         return answers
-
-    async def _read_copy(self, member: PeerId, slot: Slot) -> None:
-        async with self._connect(member, _Request("fetch", (slot,))) as channel:
-            await read_remote_tree(channel, (await self._receive_save(channel, slot)).root)
 
     async def _receive_save(self, channel: Channel, slot: Slot) -> Save:
         save = (await _receive_answer(channel)).get(slot)

@@ -13,9 +13,8 @@ import structlog
 import trio
 
 from coterie.features.state.blocks import Block
-from coterie.features.state.transfer import BATCH_BLOCKS_MAX, Channel
+from coterie.features.state.transfer import BATCH_BLOCKS_MAX
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import PeerId
 
 VERIFIED_S_MAX: Final = 24 * 3600.0
 REPLACE_INTERVAL_S: Final = 600.0
@@ -43,28 +42,6 @@ async def read_trees(roots: Iterable[bytes], read: Callable[[Sequence[bytes]], A
             if block.links:
                 parents.add(digest)
                 pending += block.links
-
-
-async def read_remote_tree(channel: Channel, root: str) -> None:
-    await read_trees([bytes.fromhex(root)], channel.request_blocks)
-    await channel.send(b"")
-
-
-class OlderHolders:
-    """Release 0.6.0 cannot verify its copies, so they are read over the network. It deletes one that fails."""
-
-    def __init__(self) -> None:
-        self._verified_at: dict[tuple[PeerId, object], float] = {}
-
-    async def verify(self, member: PeerId, state: object, since: float, read: Callable[[], Awaitable[None]]) -> None:
-        key = (member, state)
-        if self._verified_at.get(key, -inf) > since:
-            return
-        now = trio.current_time()
-        self._verified_at = {other: at for other, at in self._verified_at.items() if at > now - VERIFIED_S_MAX}
-        self._verified_at.pop(key, None)
-        await read()
-        self._verified_at[key] = now
 
 
 @dataclass(slots=True)

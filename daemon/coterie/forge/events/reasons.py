@@ -168,7 +168,7 @@ def _is_still_held(node: Node, repository_id: str, record: ReasonRecord) -> bool
 
 def _get_position(node: Node, repository_id: str, subject: str) -> int:
     repository, transitions = node.coterie.repositories.get(repository_id), node.transitions
-    if repository is None or not transitions.is_enabled:
+    if repository is None:
         return 0
     return next((head.position for head in transitions.iterate_history(repository.cursor_topic, subject)), 0)
 

@@ -1,8 +1,7 @@
 """What a reporter is responsible for, and which member acts as that reporter.
 
 For an added repository, the election is the poller's, without the members whose last report failed. Discovered
-repositories have no such election, and members before 0.4.0 do not know it. In those cases, a singleton task keeps
-the other members from reporting.
+repositories have no such election, so a singleton task keeps the other members from reporting.
 """
 
 from collections.abc import Mapping
@@ -13,11 +12,10 @@ from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.singleton_tasks import find_holder
 from coterie.forge.hosts import Owner
 from coterie.forge.reporting.commit_runs import Commit
-from coterie.forge.sync.added_poller import READY, REPORTERS, elect_leader, read_pollers
+from coterie.forge.sync.added_poller import REPORTERS, elect_leader, read_pollers
 from coterie.node.interface import Node
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, build_topic
-from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 FAILING: Final = "failing"
 """The first word of the note of a member that has failed to report a commit and has not yet succeeded with it."""
@@ -94,13 +92,9 @@ class RepositoryDuty:
         pollers, notes = read_pollers(node, record), read_notes(node, self._topic)
         others = {member: notes.get(member, "") for member in sorted(pollers) if member != me}
         rivals = {member: note for member, note in others.items() if members.is_online(member)}
-        older = rivals.keys() & members.find_older_than(TRANSITIONS_VERSION)
         failing = {member for member, note in rivals.items() if note.startswith(FAILING)}
-        leader = elect_leader(node, record, older | failing | ({me} if is_failing else set()))
-        # An older member keeps the task even if it cannot reach the forge, so the task counts only while it can.
-        needs_task = any(pollers[member] == READY for member in older)
-        holder = _find_other_holder(node, self.name) if needs_task else None
-        return Election(leader == me, leader is None, needs_task, holder, rivals, bool(others), record)
+        leader = elect_leader(node, record, failing | ({me} if is_failing else set()))
+        return Election(leader == me, leader is None, rivals=rivals, is_shared=bool(others), record=record)
 
     def read_note(self, key: str) -> str:
         return read_notes(self.node, self._topic).get(key, "")

@@ -45,7 +45,6 @@ from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.replica.local_requests import require_recordable
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.triggers.workflow_starter import WORKFLOW_RUN
-from coterie_protocols.sync.messages import LIMITED_HISTORY_VERSION, REUSE_VERSION
 from coterie_protocols.workflow.authority.privileged_jobs import find_artifact_reader
 from coterie_protocols.workflow.events.trigger_filters import decide, get_string_at
 from coterie_protocols.workflow.model import Json, Trigger
@@ -232,8 +231,6 @@ class CommitWorkflows:
         trigger_key = self._build_trigger_key(request.file, event)
         mode, provenance = self.subscription.get_mode(request.file), self.build_provenance(event)
         moved_as = read_workflow_name(request.text) if mode == "moved" else ""
-        if self.repository.reuse_results and self.starter.node.members.find_older_than(REUSE_VERSION):
-            tree = ""  # with it, an older member would reuse jobs under its own, weaker rules
         provenance = replace(provenance, moved_as=moved_as, is_shadow=mode == "shadow", tree=tree)
         submitter = self.starter.registry.submitter
         op = await submitter.build_op(request, source, trigger_key, provenance, self.subscription.find_shared)
@@ -419,12 +416,12 @@ class CommitWorkflows:
 
     async def _archive_commit(self, commit: str, ref: str, workflow: str, event: str = "") -> Cid:
         """Return the CID of a blob with the commit's files, and the history that the text `workflow` asks for."""
-        node, blobs, key = self.starter.node, self.starter.blobs, (commit, ref, workflow)
+        blobs, key = self.starter.blobs, (commit, ref, workflow)
         cached = self._archives.get((*key, event)) or self._archives.get((*key, ""))
         if cached is not None and blobs.touch(cached):
             return cached
         path, others = self.starter.staging_dir / f"{secrets.token_hex(8)}.tar", await self.read_files(commit)
-        can_fetch = self.repository.mode == "added" and not node.members.find_older_than(LIMITED_HISTORY_VERSION)
+        can_fetch = self.repository.mode == "added"
         try:
             served = await pack_commit(self.git, commit, ref, path, workflow, others.values(), can_fetch, event)
             blob = await trio.to_thread.run_sync(blobs.put_file, path)

@@ -6,7 +6,7 @@ requests and releases have their own keys.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 from coterie.cluster.repository_records import read_notes, update_notes
@@ -81,8 +81,8 @@ class CursorStore(Protocol):
 class SharedCursors:
     """Cursors in the clock, from which any member can continue.
 
-    A subject's cursors are those of its newest transition. The notes of the topic repeat them for members with an
-    older release, and are all there is while such a member exists.
+    A subject's cursors are those of its newest transition. The notes of the topic repeat them, and are all there is
+    for a subject that was last recorded before release 0.4.0.
     """
 
     node: Node
@@ -104,18 +104,10 @@ class SharedCursors:
         heads = {subject: head for subject in notes.heads or () if (head := notes.get_current_head(subject))}
         values = {key: value for key, value in notes.values.items() if get_subject(key) not in heads}
         values |= {key: value for head in heads.values() for key, value in head.cursors.items() if key != SYNCED_KEY}
-        return CursorSnapshot(values, notes.heads if transitions.is_enabled else None)
+        return CursorSnapshot(values, notes.heads)
 
     async def update(self, changes: Mapping[str, str]) -> None:
         snapshot = self.take_snapshot()
-        if snapshot.heads is None:
-            # The notes take precedence over all transitions once SYNCED_KEY changes, so they have to be complete.
-            stale = dict.fromkeys(read_notes(self.node, self.topic), "")
-            heads = self.node.transitions.get_heads(self.topic)
-            is_chained = any(map(replace(snapshot, heads=heads).get_current_head, heads))
-            synced = {SYNCED_KEY: str(self.node.log.lamport)} if is_chained else {}
-            await update_notes(self.node, self.topic, {**stale, **snapshot.values, **changes, **synced})
-            return
         old = group_by_subject(snapshot.values)
         new = {subject: {**old.get(subject, {}), **state} for subject, state in group_by_subject(changes).items()}
         states = {subject: {key: value for key, value in state.items() if value} for subject, state in new.items()}

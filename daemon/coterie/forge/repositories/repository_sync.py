@@ -255,6 +255,7 @@ class RepositorySync:
         repository = subscription.repository
         if subscription.is_removed():
             return
+        self.replica.members.require_no_hold()  # no cursor moves, so the first sync after the hold finds every change
         if repository.is_shared and not self._may_publish:  # no member would accept its cursors
             raise NotAllowed(
                 f"this machine cannot start the runs of {repository.name}, so they wait for the next poll",
@@ -352,6 +353,7 @@ class RepositorySync:
             seen_at = -inf if before == head else inf  # the poll that recorded the push has waited for its entry
             find_pusher = partial(finder.find_account, ref, before, head, seen_at) if finder else None
             state.registered_names, registration_errors = await workflows.register(head, find_pusher)
+            self.replica.members.require_no_hold()  # unlike the other errors, this needs no new commit to go away
             errors = registration_errors | errors
         if head and self._may_publish:
             repository, files = subscription.repository, await workflows.read_files(head)

@@ -76,8 +76,13 @@ class RepositoryWatcher:
         return derive_watched_id(self._me, entry.directory)
 
     async def run(self) -> None:
-        """Poll every directory each `interval_s` seconds until cancelled."""
+        """Poll every directory each `interval_s` seconds, except on hold, until cancelled."""
+        node = self._sync.starter.node
         while True:
+            with node.changes.watch() as changes:
+                while node.members.outdated:
+                    changes.pending.clear()
+                    await changes.wait()
             await self.poll_all()
             await trio.sleep(self._interval_s)
 

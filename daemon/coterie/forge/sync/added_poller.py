@@ -39,7 +39,6 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.claims.assignment import rank
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 from coterie_protocols.scheduling.triggers.workflow_starter import SYNC_GRACE_PERIOD_S
-from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 POLLERS: Final = "pollers"
 REPORTERS: Final = "reporters"
@@ -94,7 +93,7 @@ def describe_presence(node: Node) -> object:
     resumed_at = node.local.get_resume_time(now := node.now())
     pause = resumed_at, resumed_at > now.monotonic - SYNC_GRACE_PERIOD_S
     online = {member: node.capacity.fitness.is_fit(member) for member in node.members.online}
-    return online, node.members.find_older_than(TRANSITIONS_VERSION), node.finality.missing_voters, pause
+    return online, node.members.outdated, node.finality.missing_voters, pause
 
 
 @dataclass(slots=True)
@@ -240,10 +239,10 @@ class AddedPoller:
         self._changes.notify([None])
 
     def _take_due(self, targets: Sequence[Target]) -> list[list[Target]]:
-        """Return the batches to poll now, and mark them as busy."""
+        """Return the batches to poll now, and mark them as busy. All become due when a hold ends."""
         node, now = self.added.node, trio.current_time()
         next_at: dict[str, float] = {}
-        for repository, _ in targets:
+        for repository, _ in () if node.members.outdated else targets:
             is_healthy = read_pollers(node, repository).get(node.me) == READY
             if repository.id in self._busy or (is_healthy and not self.is_leader(repository)):
                 continue

@@ -16,7 +16,6 @@ from coterie.cluster.workflow_modes import (
     UNDO,
     get_file_name,
     read_modes,
-    require_support,
     write_modes,
 )
 from coterie.forge.events.pushes import read_refs
@@ -74,8 +73,7 @@ class RepositoryCommands:
         added, sync = self.poller.added, self.poller.sync
         node = added.node
         self._require_poller_roles("add")
-        if options.workflows or initial_modes:
-            require_support(node)
+        node.members.require_no_hold()
         if is_shared:
             added.shared.values.require_admin("share a repository")
         if confirms_owner:
@@ -104,8 +102,6 @@ class RepositoryCommands:
                 options = override_options(pattern.options, options)
                 if pattern.is_migration and not options.workflows:
                     initial_modes = {OTHERS: "off"}
-                if options.workflows or initial_modes:
-                    require_support(node)
                 if not token:
                     entry = replace(offer.entry, id=entry.id, host_id=entry.host_id)
             if isinstance(entry, SharedEntry):

@@ -5,7 +5,6 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from coterie.cluster.diagnosis.rule_support import describe_reused_gates, describe_unshared_workflows
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.polling_views import ChangeView, ReasonView, RepositoryReasonsView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
@@ -82,7 +81,6 @@ def build_repository_view(
         problems=problems,
         warnings=(
             *list_handover_problems(node, repository),
-            *(describe_reused_gates(node) if repository.reuse_results else ()),
             *(_check_callers(node, repository) if repository.shares_workflows else ()),
             *list_expiries(node, repository).values(),
             *_check_apps(node, repository, warnings),
@@ -137,7 +135,6 @@ def _check_callers(node: Node, shared: Repository) -> Iterator[str]:
             f"its workflows are unavailable to the repositories that {format_names(names)} may poll; run `coterie "
             f"repository add {shared.server_url}/{shared.full_name}` there, or add --shared for all servers"
         )
-    yield from describe_unshared_workflows(node)
 
 
 def add_token_advice(problem: str, repository: Repository) -> str:

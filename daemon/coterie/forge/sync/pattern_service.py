@@ -47,7 +47,6 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import REMOVED, Repository, build_topic, removal_to_notes
 from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.scheduling.triggers.workflow_starter import SYNC_GRACE_PERIOD_S
-from coterie_protocols.sync.messages import SERVERS_VERSION
 
 WAITING: Final = "waiting"
 """The subject of a pattern's topic in which a repository's ID has its name, a space, and why it waits."""
@@ -80,7 +79,7 @@ class PatternService:
         added, shared, node = self.added, self.added.shared, self.added.node
         shared.values.require_admin("add a pattern")
         if is_automatic:
-            _require_support(node)
+            node.members.require_no_hold()
         host, name = parse_pattern(text, added.clients.environment)
         async with self._lock:
             shared.refresh()
@@ -316,7 +315,7 @@ class PatternService:
         self, pattern: Pattern, listed_id: str, listed: ListedRepository, located: Repository
     ) -> None:
         """The repository, the pattern and the clock may all have changed since the listing."""
-        _require_support(self.added.node)
+        self.added.node.members.require_no_hold()
         self.added.shared.refresh()
         is_eligible = located in self._list_eligible(pattern, {located: listed})
         if located.id != listed_id or not is_eligible or not _is_current_admin(self.added.node):
@@ -371,9 +370,3 @@ def _is_current_admin(node: Node) -> bool:
         and not (node.finality.missing_voters or node.finality.awaits_lost_events or node.log.is_partial)
         and all(announced and node.log.has_events(announced) for announced in heads)
     )
-
-
-def _require_support(node: Node) -> None:
-    if older := node.members.find_older_than(SERVERS_VERSION):
-        names = ", ".join(map(node.members.get_name, older))
-        raise UserError(f"--auto needs release 0.5.0 on every machine, and these are older: {names}", "upgrade them")

@@ -6,7 +6,8 @@ from typing import assert_never
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
-from coterie_protocols.clock.ops import MS_MAX, RULES_V3, RunId, Submit
+from coterie_protocols.clock.ops import MS_MAX, RunId, Submit
+from coterie_protocols.clock.submission import RULES_V5
 from coterie_protocols.effects import Prune, Reply, Save, Send, ViewChanged
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -17,13 +18,11 @@ from coterie_protocols.replica.finality.rounds import Rounds
 from coterie_protocols.replica.finality.voter import Voter
 from coterie_protocols.replica.finality.voter_selection import VoterSelection
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.finality.run_decisions import find_sequence
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.stimuli import Instant, VotersChosen
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.sync.sync import StartupRecovery
 from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteMessage, VoteRequest
 
@@ -36,7 +35,6 @@ class Finalizer:
         key: SigningKey,
         clock: Clock,
         scheduler: Scheduler,
-        versions: MemberVersions,
         event_log: EventLog,
         recovery: StartupRecovery,
         request_events: Callable[[PeerId, Reaction], object],
@@ -44,12 +42,11 @@ class Finalizer:
         self._clock = clock
         self._scheduler = scheduler
         self._state = scheduler.state
-        self._versions = versions
         self._event_log = event_log
         self._recovery = recovery
         self._voter = Voter(key, clock, scheduler.quorum, request_events)
         self.promises = self._voter.promises
-        self.selection = VoterSelection(scheduler, versions, self.promises)
+        self.selection = VoterSelection(scheduler, self.promises)
         self._rounds = Rounds(clock, scheduler.quorum, self._voter, event_log)
         self._proposer = Proposer(scheduler, self._voter, self._rounds, self.selection, event_log)
         self._leases = LeaseRenewal(scheduler, self._voter)
@@ -93,14 +90,12 @@ class Finalizer:
     @property
     def _is_active(self) -> bool:
         """Whether this peer may vote. Two daemons with one key could contradict each other."""
-        is_ready = self._versions.version >= FINALITY_VERSION and not self.awaits_sync
-        return is_ready and not self._scheduler.candidates.has_duplicate and self._scheduler.me in self._state.members
+        is_member = self._scheduler.me in self._state.members
+        return is_member and not self.awaits_sync and not self._scheduler.candidates.has_duplicate
 
     def apply_rules(self, op: Submit, wall_ms: int) -> Submit:
-        """Return a submission with the newest rules that all members support, and the fields that they require."""
-        op = replace(op, rules=self._versions.get_rules_version(), epoch=0, order=0)
-        if op.rules < RULES_V3:
-            return op
+        """Return a submission with the current rules, and the fields that they require."""
+        op = replace(op, rules=RULES_V5)
         is_ordered = find_sequence(RunId("new"), op) == COTERIE_SEQUENCE
         order = min(MS_MAX, max(wall_ms, self._state.greatest_order + 1)) if is_ordered else 0
         epoch = self._state.sequence.get_epochs(self._state.authority)[-1].position

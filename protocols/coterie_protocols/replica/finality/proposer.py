@@ -191,8 +191,7 @@ class Proposer:
         if subject == TRANSITIONS:
             state = self._scheduler.state
             # A partial snapshot may omit a chain, and a duplicate of its confirmed transition would then seem new.
-            may_confirm = self._scheduler.confirmations.is_available and not state.is_partial
-            return state.build_confirmation() if may_confirm else None
+            return None if state.is_partial else state.build_confirmation()
         run = self._quorum.get_run(subject)
         if run is None or not run.awaits_seal(self._scheduler.state.authority):
             return None

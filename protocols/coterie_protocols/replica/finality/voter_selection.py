@@ -10,10 +10,9 @@ from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, User
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import MS_MAX
 from coterie_protocols.replica.finality.promises import Promises
-from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.stimuli import Instant, VotersChosen
-from coterie_protocols.sync.messages import TEMPORARY_VERSION
+from coterie_protocols.sync.messages import VOTING_VERSION
 
 DEFAULT_VOTERS_MAX: Final = 5
 AUTOMATIC_SERVERS_MIN: Final = 3
@@ -31,7 +30,6 @@ class VoterSelection:
     """Compares the current voters with the desired ones."""
 
     scheduler: Scheduler
-    versions: MemberVersions
     promises: Promises
     boot_ms: int = 0
     replace_at: float = float("inf")
@@ -50,9 +48,10 @@ class VoterSelection:
 
     def _is_eligible(self, peer: PeerId) -> bool:
         authority = self.scheduler.state.authority
-        return authority.has_role(peer, "work") and not (
-            authority.is_temporary(peer) or self.versions.is_outdated(peer)
-        )
+        return authority.has_role(peer, "work") and not authority.is_temporary(peer) and self._can_vote(peer)
+
+    def _can_vote(self, peer: PeerId) -> bool:
+        return self.scheduler.versions.get_version(peer) >= VOTING_VERSION
 
     def list_servers(self) -> tuple[PeerId, ...]:
         """Return the servers that should vote if the servers do. Named voters keep their order."""
@@ -83,8 +82,8 @@ class VoterSelection:
             wanted = self.list_servers()
         elif requested and requested.named and not state.sequence.list_choices(state.authority)[0].forced_position:
             wanted = requested.voters
-        elif not named and state.authority.temporary and self.versions.find_outdated(TEMPORARY_VERSION):
-            # An older member has joined since, and its default voters would include the temporary members.
+        elif not named and state.authority.temporary and self.scheduler.versions.is_on_hold:
+            # An outdated member has joined since, and its default voters would include the temporary members.
             return [SetVoters(voters, True)] if (voters := self.select()) else []
         else:
             return []
@@ -144,7 +143,7 @@ class VoterSelection:
                 raise UserError(f"{name} cannot vote because it does not have the work role", "see: coterie peer list")
             if authority.is_temporary(peer):
                 raise UserError(f"{name} cannot vote because it is temporary", "name machines that stay")
-            if self.versions.is_outdated(peer):
+            if not self._can_vote(peer):
                 raise UserError(f"{name} cannot vote because it runs an older release", f"upgrade Coterie on {name}")
 
     def _force(self, voters: tuple[PeerId, ...], named: bool, now: Instant) -> SetVoters:

@@ -13,7 +13,7 @@ from typing import Final, Literal
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.horizon_parts import PART_AUTHORS_MAX, split_checkpoint
+from coterie_protocols.clock.horizon_parts import split_checkpoint
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import (
     RETAINED_RUNS_MAX,
@@ -36,7 +36,7 @@ from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import get_run_id
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import RetentionUpdated
-from coterie_protocols.sync.messages import CHECKPOINTS_VERSION, HORIZON_PARTS_VERSION, Announcement
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN, Announcement
 
 PINNED_RUNS_TOPIC: Final = "kept-runs"
 """The topic of the notes that pin runs. The keys are run IDs."""
@@ -83,14 +83,9 @@ class Pruner:
     _retained_cache: tuple[tuple[Checkpoint, ...], set[Cid]] = ((), set())
     _history_age: RetentionUpdated = field(default=RetentionUpdated({}, 0, {}, 0, 0))
 
-    @property
-    def _required_version(self) -> int:
-        """The minimum announced version that supports the next checkpoint."""
-        return CHECKPOINTS_VERSION if len(self.clock.frontier) <= PART_AUTHORS_MAX else HORIZON_PARTS_VERSION
-
     def on_announcement(self, peer: PeerId, announcement: Announcement, wall_ms: int) -> None:
         """Record the time if the announcement shows that the member is in sync with this peer."""
-        if announcement.version >= self._required_version and announcement.fingerprint == self.clock.fingerprint:
+        if announcement.fingerprint == self.clock.fingerprint:
             self.last_in_sync[peer] = wall_ms
 
     def on_history_aged(self, aged: RetentionUpdated, reaction: Reaction, *, may_write: bool = True) -> None:
@@ -208,7 +203,7 @@ class Pruner:
             return PruningBlocker("fork", min(self._history_age.forked_authors))
         for member in sorted(self.state.members.keys() - {self.me} - self.state.authority.temporary):
             announcement = self.presence.get_status(member).announcement
-            if announcement is not None and announcement.version < self._required_version:
+            if announcement is not None and announcement.version < MEMBER_VERSION_MIN:
                 return PruningBlocker("release", member)
             if member not in self._history_age.retention_horizon:  # it joined later and has no old events
                 continue

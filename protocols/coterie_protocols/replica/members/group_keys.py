@@ -26,7 +26,7 @@ from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted, encode_message
-from coterie_protocols.sync.messages import GROUP_KEYS_VERSION, GroupKey
+from coterie_protocols.sync.messages import GroupKey
 
 ROTATION_INTERVAL_MS: Final = 30 * 86_400_000
 FIRST_MEMBER_DELAY_S: Final = 1.0
@@ -159,13 +159,9 @@ class GroupKeys:
         )
 
     def _is_first(self) -> bool:
-        """Return whether this peer has the least peer id among the online members that support group keys."""
-        me, get_status = self._signing_key.peer_id, self._presence.get_status
-        lesser_peers = (peer for peer in self._state.members if peer < me and self._presence.is_alive(peer))
-        return not any(
-            (announcement := get_status(peer).announcement) and announcement.version >= GROUP_KEYS_VERSION
-            for peer in lesser_peers
-        )
+        """Return whether this peer has the least peer id among the online members."""
+        me = self._signing_key.peer_id
+        return not any(peer < me and self._presence.is_alive(peer) for peer in self._state.members)
 
     def rotate_when_due(self, reaction: Reaction) -> None:
         """Create the next key if the current one is too old or dated too far in the future."""
@@ -201,12 +197,11 @@ class GroupKeys:
         return now < self._transition_until or not self._published_aliases.published
 
     def get_aliases(self) -> Aliases:
-        """Return the aliases to use now. Members with older releases know only the coterie id."""
+        """Return the aliases to use now."""
         if not self._needs_key():
             return Aliases((self._coterie,), (self._coterie,))
         by_key = (derive_alias(self._coterie, self.key.secret),) if self.key else ()
-        by_id = (self._coterie,) if self._has_older_release() else ()
-        published = (*by_key, *by_id) if self.current else by_id
+        published = by_key if self.current else ()
         return Aliases(published, tuple(dict.fromkeys((*by_key, self._coterie, *self._previous_aliases))))
 
     def get_awaited_members(self) -> tuple[PeerId, ...]:
@@ -225,14 +220,4 @@ class GroupKeys:
                 (peer for peer in offline if me in find_nearest_members(peer, online, RENDEZVOUS_PROVIDERS)),
                 AWAITED_MAX,
             )
-        )
-
-    def _has_older_release(self) -> bool:
-        announcements = (
-            self._presence.get_status(peer).announcement
-            for peer in self._state.members
-            if self._presence.is_alive(peer)
-        )
-        return any(
-            announcement is not None and announcement.version < GROUP_KEYS_VERSION for announcement in announcements
         )

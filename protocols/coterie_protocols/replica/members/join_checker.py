@@ -1,7 +1,8 @@
 """Admission control: checks the entries that a non-member sends before they are inserted into the clock.
 
-This is the only place that checks whether an invitation is used up or expired. After admitting a peer, the local peer
-writes a witness for the new entry, so that other members accept the entry without repeating the check.
+This is the only place that checks whether an invitation is used up or expired, or the joining peer is outdated. After
+admitting a peer, the local peer writes a witness for the new entry, so that other members accept the entry without
+repeating the check. An entry that is in the clock therefore has the same effect in every release.
 """
 
 from collections.abc import Iterable, Sequence
@@ -20,8 +21,9 @@ from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.members.credentials import NON_MEMBER_EVENTS_MAX, Credentials, is_witness
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.versions import name_release
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import JoinRejected
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN, JoinRejected
 
 LISTED_INVITEES_MAX: Final = 4
 """The maximum number of machines that are listed in the rejection of a used-up invitation."""
@@ -74,12 +76,17 @@ class JoinChecker:
         return None
 
     def _check_invitation(self, entry: Event, now_ms: int) -> str:
-        """Return why the entry's invitation is no longer valid, or "" if it is valid."""
+        """Return why an entry without a witness is not admitted, or "" if it is."""
         join = _get_join(entry)
         assert join is not None
         certificate = join.certificate
         if reason := self._check_revocation(entry.header.author, certificate):
             return reason
+        if join.version < MEMBER_VERSION_MIN:
+            return (
+                f"its release of Coterie is too old; install {name_release(MEMBER_VERSION_MIN)} or later, "
+                "and then repeat `coterie join`"
+            )
         if now_ms > certificate.expires_ms:
             times = (
                 f"{_format_time(certificate.expires_ms)}, and the admitting machine's time is {_format_time(now_ms)}"

@@ -10,7 +10,6 @@ from coterie_protocols.replica.finality.voter_selection import VoterSelection
 from coterie_protocols.replica.members.member_requests import MemberRequests
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.finality.confirmations import CONFIRMATION_WAIT_S
-from coterie_protocols.sync.messages import SERVERS_VERSION
 from coterie_protocols.sync.sync import StartupRecovery
 
 SETTLE_S: Final = 2.0
@@ -53,7 +52,6 @@ class ServerUpkeep:
         requests, authority = self.requests, self.requests.state.authority
         return (
             authority.has_role(requests.me, "admin")
-            and self.selection.versions.version >= SERVERS_VERSION
             and authority.rules_from is not None
             and requests.clock.partial_snapshot is None
             and not self.selection.scheduler.candidates.has_duplicate
@@ -79,10 +77,8 @@ class ServerUpkeep:
 
     def get_rank(self) -> int:
         """Count the online admins that act before this one."""
-        authority, versions = self.requests.state.authority, self.selection.versions
+        authority = self.requests.state.authority
         return sum(
-            authority.has_role(peer, "admin")
-            and self.requests.presence.is_alive(peer)
-            and not versions.is_outdated(peer, SERVERS_VERSION)
+            authority.has_role(peer, "admin") and self.requests.presence.is_alive(peer)
             for peer in authority.ranking[: authority.ranking.index(self.requests.me)]
         )

@@ -16,7 +16,7 @@ from coterie_protocols.scheduling.lists.jobs import JobKind
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
-from coterie_protocols.sync.messages import BEGUN_JOBS_VERSION, MemberUsage
+from coterie_protocols.sync.messages import MemberUsage
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,11 +89,9 @@ class CapacityQueries:
         ]
 
     def has_begun(self, claim: ClaimRecord) -> bool:
-        """Return whether another member's job with an `if` counts as running. Older releases do not announce that."""
+        """Return whether another member's job with an `if` counts as running."""
         announcement = self._scheduler.presence.get_status(claim.author).announcement
-        if announcement and (
-            announcement.version < BEGUN_JOBS_VERSION or claim.cid in announcement.list_begun_claims()
-        ):
+        if announcement and (claim.cid in announcement.list_begun_claims()):
             return True
         # The lease remembers it for the time between the holder's last announcement of the claim and its result.
         lease = self._scheduler.leases.get((claim.op.run, claim.op.task))

@@ -96,9 +96,3 @@ class LogQueries:
     def find_pruning_blocker(self) -> PruningBlocker | None:
         """Return what prevents this peer from pruning old runs."""
         return self._pruner.find_blocker()
-
-    def find_invalidated_authors(self) -> list[PeerId]:
-        """Return the former members that kept writing events after their removal."""
-        authority, frontier = self._state.authority, self.frontier
-        tips = (self._clock.header(frontier[peer].cid) for peer in authority.former if peer in frontier)
-        return [tip.author for tip in tips if tip is not None and authority.is_after_removal(tip)]

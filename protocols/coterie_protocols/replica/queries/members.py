@@ -5,19 +5,17 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import Join, Role
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import FormerMember
 from coterie_protocols.membership.entries import Member
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Liveness, Presence
 from coterie_protocols.replica.members.credentials import Credentials
-from coterie_protocols.replica.versions import MemberVersions
-from coterie_protocols.scheduling.authority.vouching import may_vouch
+from coterie_protocols.scheduling.authority.vouching import may_vouch, require_voucher
 from coterie_protocols.scheduling.named_state.addresses import may_write_state
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.sync.messages import STATE_VERSION
+from coterie_protocols.scheduling.versions import OnHold
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +44,6 @@ class MemberQueries(Mapping[PeerId, Member]):
     _scheduler: Scheduler
     _announcer: Announcer
     _credentials: Credentials
-    _versions: MemberVersions
 
     def __getitem__(self, peer: PeerId) -> Member:
         return self._state.members[peer]
@@ -68,22 +65,22 @@ class MemberQueries(Mapping[PeerId, Member]):
         return [peer for peer in self if self.is_online(peer)]
 
     @property
-    def rules_version(self) -> int:
-        """The version of the rules for a run that is submitted now: the newest one that all members support."""
-        return self._versions.get_rules_version()
-
-    @property
     def outdated(self) -> list[PeerId]:
-        """The members that must be upgraded before new runs can become final."""
-        return self._versions.find_outdated()
+        """The members that must be upgraded or removed before this peer starts any work."""
+        return self._scheduler.versions.find_outdated()
+
+    def explain_hold(self) -> OnHold | None:
+        """Return the error for a request that would start work, or None if no member is outdated."""
+        return self._scheduler.versions.explain_hold(self.get_name)
+
+    def require_no_hold(self) -> None:
+        """Raise OnHold while a member is outdated. The replica does so itself for runs and registrations."""
+        if hold := self.explain_hold():
+            raise hold
 
     def get_version(self, peer: PeerId) -> int:
         """Return the protocol version of a member, even if it is offline."""
-        return self._versions.get_version(peer)
-
-    def find_older_than(self, version: int) -> list[PeerId]:
-        """Return the members that do not support a protocol version, including those that are offline."""
-        return self._versions.find_outdated(version)
+        return self._scheduler.versions.get_version(peer)
 
     def may(self, peer: PeerId, role: Role) -> bool:
         """Return whether a peer may act in a role."""
@@ -94,7 +91,7 @@ class MemberQueries(Mapping[PeerId, Member]):
 
     def has_vanished(self, peer: PeerId) -> bool:
         """Return whether a peer is a temporary member that is offline, which is no reason to wait or to warn."""
-        return self._versions.has_vanished(peer)
+        return self._scheduler.versions.has_vanished(peer)
 
     def find_permanent_workers(self) -> list[PeerId]:
         """Return the members with the role `work` whose copies of files count."""
@@ -103,22 +100,13 @@ class MemberQueries(Mapping[PeerId, Member]):
     def may_write_state(self, peer: PeerId, topic: str) -> bool:
         return may_write_state(peer, topic, self._state.authority)
 
-    def require_named_state(self) -> None:
-        """Raise UserError while a member would not keep named state."""
-        if older := self.find_older_than(STATE_VERSION):
-            names = ", ".join(sorted(map(self.get_name, older)))
-            raise UserError(
-                f"named state needs release 0.6.0 on every machine, but these have an older one: {names}",
-                "upgrade them, or remove them with `coterie peer remove NAME`",
-            )
-
     def may_vouch(self, peer: PeerId) -> bool:
         """Return whether a member's roles let it act on behalf of people."""
         return may_vouch(peer, self._state.authority)
 
     def require_voucher(self) -> None:
-        """Raise NotAllowed unless this peer may act on behalf of people now."""
-        self._versions.require_voucher()
+        """Raise NotAllowed unless this peer may act on behalf of people."""
+        require_voucher(self._me, self._state.authority)
 
     def find_with_role(self, *roles: Role) -> list[PeerId]:
         """Return the members that may act in at least one of the roles."""

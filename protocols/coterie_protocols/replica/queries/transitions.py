@@ -5,11 +5,9 @@ from dataclasses import dataclass, replace
 
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import SYNCED_KEY, Transition, derive_chain_id
-from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.finality.chains import TransitionState
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,12 +15,6 @@ class TransitionQueries:
     """The chains of transitions. A `topic` is that of a repository's cursors."""
 
     _state: State
-    _versions: MemberVersions
-
-    @property
-    def is_enabled(self) -> bool:
-        """Whether all members know transitions. Until then, pollers record cursors only as notes."""
-        return not self._versions.find_outdated(TRANSITIONS_VERSION)
 
     def get_heads(self, topic: str) -> Mapping[str, Transition]:
         """Return the newest transition of each subject that has not lost."""

@@ -7,13 +7,9 @@ from typing import Final
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import (
-    COMMAND_LABELS,
     DISPATCHER_LABEL,
-    EXPANSION_LABEL,
     FORMATS_LABEL,
-    IMAGE_PLANNING_LABEL,
     IMPLICIT_LABELS,
-    STATE_LABEL,
 )
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
@@ -49,16 +45,11 @@ from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.tasks.task import ClaimRecord
+from coterie_protocols.scheduling.versions import MemberVersions
 from coterie_protocols.sync.messages import (
-    COMMAND_VERSION,
     DISK,
-    FINALITY_VERSION,
     FORMATS_VERSION,
-    IMAGES_VERSION,
-    PACKED_TREES_VERSION,
-    RUNNER_LABELS_VERSION,
     RUNNING,
-    STATE_VERSION,
     MemberUsage,
 )
 
@@ -74,6 +65,7 @@ class Candidates:
     settings: SchedulerSettings
     state: State
     presence: Presence
+    versions: MemberVersions
     policy: Policy = field(init=False)
     machine: MachineStatus | None = field(init=False)
     x64_labels: X64Labels = field(init=False)
@@ -145,7 +137,7 @@ class Candidates:
             if not authority.has_role(peer, "work") or compute_claim_order(combined, peer) >= claim.order:
                 return False
             announcement = self.presence.get_status(peer).announcement
-            if announcement is None or not self._acknowledges_claims(peer):
+            if announcement is None:
                 return False
             if self.get_policy_rejection(peer, facts):
                 return False
@@ -157,17 +149,13 @@ class Candidates:
         return {peer for peer in authority.members.keys() - lost if self.presence.is_alive(peer) and is_rival(peer)}
 
     def find_other_runners(self) -> set[PeerId]:
-        """Return the other online members that may be running jobs and that acknowledge claims."""
+        """Return the other online members that may be running jobs."""
         authority = self.state.authority
         return {
             peer
             for peer in authority.members.keys() - {self.me}
-            if authority.has_role(peer, "work") and self.presence.is_alive(peer) and self._acknowledges_claims(peer)
+            if authority.has_role(peer, "work") and self.presence.is_alive(peer)
         }
-
-    def _acknowledges_claims(self, peer: PeerId) -> bool:
-        announcement = self.presence.get_status(peer).announcement
-        return announcement is not None and announcement.version >= FINALITY_VERSION
 
     def can_execute(self, open_task: OpenTask) -> bool:
         """Return whether this peer's role, labels and policy allow it to execute the task."""
@@ -292,7 +280,7 @@ class Candidates:
         A job that also names the peer or its architecture has chosen it.
         """
         hosted = [label for label in labels if is_x64_label(label) or resolve_provider_label(label) != label]
-        if not hosted or not self._knows_runner_labels(peer) or peer.lower() in labels:
+        if not hosted or peer.lower() in labels:
             return []
         own = self.get_labels(peer)
         is_foreign = has_other_architecture(own) and not labels & own & {"arm64", "arm", "x86"}
@@ -310,10 +298,6 @@ class Candidates:
 
         return sorted(label for label in hosted if {label, resolve_provider_label(label)} & own and is_ceded(label))
 
-    def _knows_runner_labels(self, peer: PeerId) -> bool:
-        announcement = None if peer == self.me else self.presence.get_status(peer).announcement
-        return announcement is None or announcement.version >= RUNNER_LABELS_VERSION
-
     def matches(self, peer: PeerId, labels: frozenset[str]) -> bool:
         """Return whether a peer has all of these lowercase labels, or the GitHub labels that they imply.
 
@@ -322,18 +306,11 @@ class Candidates:
         """
         if DISPATCHER_LABEL in labels and self.state.authority.is_temporary(peer):
             return False
-        if not IMPLICIT_LABELS.isdisjoint(labels) and peer != self.me:
-            announcement = self.presence.get_status(peer).announcement
-            version_min = PACKED_TREES_VERSION if EXPANSION_LABEL in labels else FINALITY_VERSION
-            version_min = IMAGES_VERSION if IMAGE_PLANNING_LABEL in labels else version_min
-            version_min = STATE_VERSION if STATE_LABEL in labels else version_min
-            version_min = COMMAND_VERSION if COMMAND_LABELS & labels else version_min
-            version_min = FORMATS_VERSION if FORMATS_LABEL in labels else version_min
-            if announcement is not None and announcement.version < version_min:
-                return False
+        if FORMATS_LABEL in labels and peer in self.state.members and self.versions.get_version(peer) < FORMATS_VERSION:
+            return False
         own = self.get_labels(peer)
         unlisted = labels - {peer.lower(), *IMPLICIT_LABELS} - own
-        if unlisted and self._knows_runner_labels(peer):
+        if unlisted:
             unlisted = frozenset(map(resolve_provider_label, unlisted)) - own
         if not unlisted:
             return True

@@ -403,7 +403,9 @@ class Claimer:
         return claim
 
     def may_claim(self) -> bool:
-        return not self.stopping and self.candidates.state.authority.has_role(self.candidates.me, "work")
+        if self.stopping or self.candidates.versions.is_on_hold:
+            return False
+        return self.candidates.state.authority.has_role(self.candidates.me, "work")
 
     def may_claim_jobs(self) -> bool:
         return self.candidates.is_offer_known and self.may_claim()

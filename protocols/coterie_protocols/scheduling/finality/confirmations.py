@@ -5,7 +5,6 @@ repeated while a quorum is reachable, because a decision can take longer on slow
 """
 
 from collections import Counter
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -27,10 +26,9 @@ WAIT_REASON: Final = "waiting for the voters to confirm that no other machine ha
 
 @dataclass(slots=True)
 class ConfirmationGate:
-    """The runs that wait on this peer. `can_confirm` says whether a voter's release can. Times are monotonic."""
+    """The runs that wait on this peer. Times are monotonic."""
 
     quorum: Quorum
-    can_confirm: Callable[[PeerId], bool]
     wakeup_due: float = float("inf")
     """The replica's latest deadline."""
     _awake_at: float = float("inf")
@@ -46,11 +44,6 @@ class ConfirmationGate:
     def _voters(self) -> tuple[PeerId, ...]:
         state = self.quorum.state
         return state.sequence.get_epochs(state.authority)[-1].voters
-
-    @property
-    def is_available(self) -> bool:
-        """Whether all voters can confirm. Otherwise, the runs follow the rules of 0.3.0."""
-        return all(map(self.can_confirm, self._voters))
 
     def get_resume_time(self, now: float) -> float:
         """Return when this machine last woke up, even if it has handled no stimulus since."""
@@ -111,7 +104,7 @@ class ConfirmationGate:
 
     def is_unconfirmed(self, run: Run) -> bool:
         """Return whether the voters have yet to decide if the run counts."""
-        return self.quorum.state.get_confirmation(run) in ("pending", "unobserved") and self.is_available
+        return self.quorum.state.get_confirmation(run) in ("pending", "unobserved")
 
     def holds(self, run: Run, task: str = "") -> bool:
         """Return whether a task, or by default every task, must wait."""

@@ -169,6 +169,8 @@ class WorkflowStarter:
         self._add_workflow_run_triggers(changed, now)
         starts: list[StartWorkflow] = []
         for trigger_key, due in self._select_for_review(changed, now).items():
+            if self.candidates.versions.is_on_hold:  # the hold must not use up a trigger's lifetime
+                due.expires_at = max(due.expires_at, now.monotonic + TRIGGER_AGE_MS_MAX / 1000)
             if due.attempts >= ATTEMPTS_MAX or now.monotonic >= due.expires_at or self._is_resolved(due, now):
                 self._dismiss(trigger_key)
                 continue
@@ -218,7 +220,7 @@ class WorkflowStarter:
         times = [self._get_start_time(due) for due in self._due_times.values()]
         if len(self.due) > len(self._due_times):
             times.append(self._review_at)
-        if self._cursors:
+        if self._cursors and not self.candidates.versions.is_on_hold:
             wait_s = (self._next_ms - self._correct_time(now).wall_ms) / 1000
             times.append(now.monotonic + min(max(wait_s, 0.001), CLOCK_CHECK_S_MAX))
         return min(times, default=_NEVER)
@@ -267,6 +269,8 @@ class WorkflowStarter:
 
     def _get_common_block(self, now: Instant) -> float | None:
         """Return None unless all triggers are blocked, and then the delay that applies once the block is lifted."""
+        if self.candidates.versions.is_on_hold:
+            return SYNC_GRACE_PERIOD_S
         if self.candidates.is_isolated() and self.candidates.requires_connectivity(careful=False):
             return SYNC_GRACE_PERIOD_S
         return 0.0 if self._should_defer_to_others(now) else None
@@ -364,6 +368,9 @@ class WorkflowStarter:
         registrations = self.state.registrations
         if registrations is self._evaluated_for and self._evaluated_ms <= now.wall_ms < self._next_ms:
             return
+        self._listeners = [listener for listener in registrations.values() if WORKFLOW_RUN in listener.op.events]
+        if self.candidates.versions.is_on_hold:
+            return  # the cursors stay where they are, so `missed` later applies as it does after downtime
         cursors, self._cursors = self._cursors, {}
         for name, registration in registrations.items():
             for cron, zone in registration.op.schedules:
@@ -375,7 +382,6 @@ class WorkflowStarter:
                         self._add_scheduled_time(registration, cron, at_ms, now)
                     cursor = _ScheduleCursor(now.wall_ms, find_next_time(cron, zone, now.wall_ms) or _NEVER)
                 self._cursors[key] = cursor
-        self._listeners = [listener for listener in registrations.values() if WORKFLOW_RUN in listener.op.events]
         self._evaluated_for, self._evaluated_ms = registrations, now.wall_ms
         self._next_ms = min((cursor.next_ms for cursor in self._cursors.values()), default=_NEVER)
 

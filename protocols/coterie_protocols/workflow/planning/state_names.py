@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from coterie_protocols.names import STATE_ACTION, STATE_NAME_PATTERN, STATE_NAME_RULE
 from coterie_protocols.workflow.expressions.values import to_text
-from coterie_protocols.workflow.model import Plan, Step
+from coterie_protocols.workflow.model import Step
 from coterie_protocols.workflow.planning.static_values import EvaluationFailed, StaticEvaluator
 from coterie_protocols.workflow.syntax.parser import JobFile
 
@@ -15,10 +15,6 @@ def find_name_template(steps: Iterable[Step]) -> str | None:
         if step.uses and step.uses.lower().startswith(f"{STATE_ACTION}@"):
             return next((text for key, text in step.with_.items() if key.lower() == "name"), None)
     return None
-
-
-def has_named_state(plan: Plan) -> bool:
-    return any(find_name_template(job.steps) for job in plan.jobs)
 
 
 def evaluate_state_name(static: StaticEvaluator, job: JobFile) -> str:

@@ -2,17 +2,14 @@
 
 import os
 from pathlib import Path
-from unittest.mock import Mock
 
 import pytest
 
 from coterie.features.exec.invocation import TRIES_DIR
 from coterie.features.exec.live.job_files import Piece, read_piece
-from coterie.features.exec.live.service import LiveOutputService
 from coterie.features.exec.receive.shown_output import ShownOutput
 from coterie.formats.saved_output import DIRECTORY, PIPE
 from coterie.sandbox.workspace import Workspace
-from coterie_protocols.sync.messages import COMMAND_VERSION
 
 
 @pytest.mark.parametrize(
@@ -84,11 +81,3 @@ def test_a_link_or_a_pipe_is_not_read(workspace, tmp_path, replaced: str) -> Non
         tries.mkdir()
         os.mkfifo(tries / "1")
     assert read_piece(workspace, 0).data == b""
-
-
-async def test_a_machine_of_0_6_is_not_asked() -> None:
-    node, streams = Mock(), Mock()
-    node.members.get_version.return_value = COMMAND_VERSION - 1
-    view = await LiveOutputService(node, streams).read(Mock(), 0)
-    assert view.source == ""
-    streams.connect.assert_not_called()

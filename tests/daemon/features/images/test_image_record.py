@@ -6,9 +6,8 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from coterie.cluster.diagnosis.images import describe_task_images, explain_unused_image
+from coterie.cluster.diagnosis.images import describe_task_images
 from coterie.cluster.diagnosis.scheduling import find_rejections
-from coterie.cluster.secrets.views import EnvironmentView
 from coterie.features.images.manifest import Manifest
 from coterie.features.images.service import ImageService, ImagesView
 from coterie_protocols.clock.ops import Note
@@ -18,7 +17,7 @@ from coterie_protocols.policy import ALLOW_ALL
 from coterie_protocols.scheduling.images import IMAGES_MAX, IMAGES_TOPIC, Variant, build_image_notes, read_image_record
 from coterie_protocols.stimuli import GossipReceived
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import IMAGES_VERSION, Announcement
+from coterie_protocols.sync.messages import VERSION, Announcement
 from coterie_protocols.workflow.planning.task_specs import build_matrix_tasks
 from daemon.cluster.test_debug_runs import get_op
 from daemon.cluster.test_shared_values import ADMIN, PUSH, WORKER, Member, Team
@@ -86,9 +85,7 @@ async def test_jobs_whose_labels_are_decided_later_require_their_image(
         run, capacity = await admin.submit(request), admin.harness.peer_harness.replica.capacity
         placeholder, plan = get_op(admin.harness, run).tasks[-1], admin.read_plan(run)
         assert placeholder.labels == (IMAGE_PLANNING_LABEL,)
-        for version in (IMAGES_VERSION - 1, IMAGES_VERSION):
-            admin.receive_announcement(WORKER, ALLOW_ALL, version)
-            assert capacity.offers(key(WORKER).peer_id, placeholder.labels) == (version == IMAGES_VERSION)
+        assert capacity.offers(key(WORKER).peer_id, placeholder.labels)
         [task] = build_matrix_tasks([replace(plan.plan.jobs[-1], deferred=False, labels=("later",))], plan.options)
         assert task.labels == ("later", required)
         assert required in get_op(admin.harness, await admin.submit(replace(request, placement="run"))).tasks[0].labels
@@ -124,9 +121,9 @@ async def test_only_an_admin_can_set_an_image(tmp_path: Path, autojump_clock: Mo
 
 async def test_a_mistake_is_refused_or_gets_a_warning(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with Team(tmp_path).start(ADMIN) as admin:
-        admin.receive_announcement(WORKER, ALLOW_ALL, IMAGES_VERSION)
+        admin.receive_announcement(WORKER, ALLOW_ALL, VERSION)
         offered = min(admin.harness.peer_harness.replica.capacity.get_labels(key(ADMIN).peer_id))
-        assert not [text for text in (await set_image(admin, b"1", label=offered)).warnings if "older" not in text]
+        assert not (await set_image(admin, b"1", label=offered)).warnings
         record = read_record(admin)
         with pytest.raises(UserError, match="cannot start"):
             await set_image(admin, b"broken", label=offered)
@@ -137,7 +134,6 @@ async def test_a_mistake_is_refused_or_gets_a_warning(tmp_path: Path, autojump_c
 
 async def test_a_job_without_the_image_of_its_label_is_explained(tmp_path: Path, autojump_clock: MockClock) -> None:
     team = Team(tmp_path)
-    team.version = IMAGES_VERSION
     async with team.start(ADMIN) as admin:
         run = await admin.submit(REQUEST)
         op = get_op(admin.harness, run)
@@ -149,28 +145,13 @@ async def test_a_job_without_the_image_of_its_label_is_explained(tmp_path: Path,
         assert (
             describe_task_images(replica, run, job, set_ms - 1) == describe_task_images(replica, run, own, set_ms) == []
         )
-    event = team.history.write(WORKER, op)
-    async with team.start(ADMIN) as admin:
-        admin.receive_announcement(WORKER, ALLOW_ALL, IMAGES_VERSION - 1)
-        node = admin.harness.service.peer.node
-        [older] = (run for run in node.runs.all if run.submission.header.cid == event.cid)
-        assert explain_unused_image(node, older.id, job.labels).endswith("the run with a release before 0.5.0")
-
-
-async def test_an_older_approver_is_refused(tmp_path: Path, autojump_clock: MockClock) -> None:
-    async with Team(tmp_path).start(ADMIN) as admin:
-        await admin.shared.set_environment(EnvironmentView("prod", "", (), (), (key(WORKER).peer_id,)))
-        assert "older release" in (await set_image(admin, b"1", label="nowhere")).warnings[0]
-        with pytest.raises(UserError, match=f"approvers have an older release: peer {WORKER}"):
-            await admin.submit(PUSH)
 
 
 async def test_explain_says_why_a_machine_lacks_the_image(tmp_path: Path, autojump_clock: MockClock) -> None:
     cases = {
-        "before 0.5.0": (IMAGES_VERSION - 1, "x64", "offline"),
-        "another architecture than the image (x64)": (IMAGES_VERSION, "arm64", "offline"),
-        "lacks the sandbox": (IMAGES_VERSION, "x64"),
-        f"{compute_digest(b'1')[:19]} ready yet": (IMAGES_VERSION, "x64", "offline"),
+        "another architecture than the image (x64)": (VERSION, "arm64", "offline"),
+        "lacks the sandbox": (VERSION, "x64"),
+        f"{compute_digest(b'1')[:19]} ready yet": (VERSION, "x64", "offline"),
     }
     async with Team(tmp_path).start(ADMIN) as admin:
         await set_image(admin, b"1")

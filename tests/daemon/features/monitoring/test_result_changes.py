@@ -62,7 +62,7 @@ def test_results_are_tracked_per_workflow_branch_and_event():
     history.add_run("nightly", "failure", event="schedule")
     history.add_run("deploy", "failure", facts=replace(MAIN, workflow="deploy.yml"))
     history.add_run("again", "failure", workflow="CI, now by another title")
-    assert [name for name, _ in history.find_changes()] == ["main", "nightly", "deploy"]
+    assert sorted(name for name, _ in history.find_changes()) == ["deploy", "main", "nightly"]
 
 
 def test_cancelled_and_unfinished_runs_are_not_reported():

@@ -742,24 +742,6 @@ async def test_the_record_has_the_id_of_the_owner(harness: RepositoryHarness, gi
     assert repository.owner_id == str(OWNER_ID)
 
 
-@pytest.mark.parametrize("has_older_member", [False, True])
-async def test_an_older_member_gets_no_tree_by_which_to_reuse_results(
-    approver: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch, has_older_member: bool
-) -> None:
-    await approver.service.add(f"{github.url}/acme/app", "", "", None, reuse_results=True)
-    await approver.poll()
-    older = [approver.replica.me] if has_older_member else []
-    monkeypatch.setattr(type(approver.replica.members), "find_older_than", lambda _, version: older * (version > 6))
-    open_pull_request(github, {"b": "1"})
-    await approver.poll()
-    [run] = approver.replica.runs.all
-    assert bool(run.origin.tree) != has_older_member
-    for reuses in (True, False):
-        view = await approver.service.add(f"{github.url}/acme/app", "", "", None, reuse_results=reuses)
-        for texts in (view.warnings, approver.service.list_repositories()[0].warnings):  # `doctor` prints the latter
-            assert any("gate deployments" in text for text in texts) == (reuses and has_older_member)
-
-
 async def record_requests(harness: RepositoryHarness, github: FakeForge) -> list[str]:
     """Poll, and return the requests about pull requests and the refs that were fetched for them."""
     fetch, count = Mirrors.fetch_record, len(github.requests)

@@ -159,9 +159,7 @@ async def test_what_cannot_be_shared_is_refused(team: Team, tmp_path: Path) -> N
             await server.service.remove("acme/app", is_local=False)
 
 
-async def test_doctor_names_a_single_machine_once(team: Team, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    # The other machines never run here, so they do not announce their release.
-    monkeypatch.setattr("coterie_protocols.replica.queries.members.MemberQueries.find_older_than", lambda *_: [])
+async def test_doctor_names_a_single_machine_once(team: Team, tmp_path: Path) -> None:
     (config := tmp_path / "coterie.yaml").write_text("notify: https://alerts.example.org/hook")
     async with team.open() as admin:
 

@@ -11,7 +11,7 @@ from coterie_protocols.policy import Policy
 from coterie_protocols.scheduling.notes import NAMES_TOPIC
 from coterie_protocols.stimuli import GossipReceived
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import Announcement
+from coterie_protocols.sync.messages import VERSION, Announcement
 from protocols.builders import EventBuilder, key
 from support.peer_harness import PeerHarness
 
@@ -32,7 +32,9 @@ def _make_policy(*names: str) -> Policy:
 
 
 async def _announce(harness: PeerHarness, number: int, name: str) -> None:
-    announcement = Announcement(1, int(trio.current_time()), name, (), 1, False, (), (), (), bytes(32), ())
+    announcement = Announcement(
+        1, int(trio.current_time()), name, (), 1, False, (), (), (), bytes(32), (), version=VERSION
+    )
     await harness.peer.deliver(GossipReceived(key(number).peer_id, encode_message(announcement)))
     await trio.sleep(1)
 

@@ -47,7 +47,7 @@ async def test_events_are_durable_before_they_are_sent(autojump_clock: MockClock
         run = await harness.peer.node.submit(make_submit_op(harness))
         assert await wait_for_task_status(harness, run) == "success"
         await trio.sleep(1)
-    assert len(harness.network.get_sent_events()) == 3  # the submission, the claim, the result
+    assert len(harness.network.get_sent_events()) == 4  # the submission, the claim, the result, the seal
 
 
 async def test_store_failure_stops_the_peer_and_sends_nothing(autojump_clock: MockClock, harness: PeerHarness) -> None:

@@ -23,7 +23,7 @@ from coterie_protocols.encoding import get_event_digest
 from coterie_protocols.replica.history import pruning
 from coterie_protocols.replica.history.pruning import PruningBlocker
 from coterie_protocols.stimuli import RetentionUpdated
-from coterie_protocols.sync.messages import CHECKPOINTS_VERSION, EventsPruned, JoinRejected, SyncRequest
+from coterie_protocols.sync.messages import MEMBER_VERSION_MIN, EventsPruned, SyncRequest
 from protocols.builders import EventBuilder, cancel, claim, done, key, register, run_of, spec, submit
 from protocols.replica_harness import ReplicaHarness, sends
 from soak.contents import count_items
@@ -229,7 +229,7 @@ def test_member_with_an_older_release_blocks_pruning() -> None:
     pen = make_history()
     stage = ReplicaHarness(pen, 1)
     mark_in_sync(stage, 2, 3)
-    stage.connect(2)
+    stage.announce(2, version=MEMBER_VERSION_MIN - 1)
     assert written(stage, list(pen.events)) == []
     assert stage.replica.log.find_pruning_blocker() == PruningBlocker("release", key(2).peer_id)
 
@@ -280,14 +280,6 @@ def test_peer_that_lacks_pruned_events_receives_the_checkpoints() -> None:
         if isinstance(message, EventsPruned)
     ]
     assert [len(notice.checkpoints) for notice in notices] == [1]
-
-
-def test_older_release_that_lacks_pruned_events_is_asked_to_update() -> None:
-    _, stage = make_pruned_peer()
-    stage.connect(2)
-    messages = [message for _, message in sends(stage.deliver_message(2, SyncRequest((), bytes(32))))]
-    assert [item.reason for item in messages if isinstance(item, JoinRejected)] != []
-    assert not any(isinstance(item, EventsPruned) for item in messages)
 
 
 def kept(sender: ReplicaHarness) -> list[Event]:
@@ -432,16 +424,6 @@ def test_prunes_a_coterie_with_hundreds_of_members(crowd: EventBuilder) -> None:
         late.deliver_events(event)
     late.sync_events()
     assert late.replica.state.digest() == sender.replica.state.digest() == slow.replica.state.digest()
-
-
-@pytest.mark.slow
-@pytest.mark.usefixtures("_low_prune_threshold")
-def test_older_release_blocks_a_multipart_checkpoint(crowd: EventBuilder) -> None:
-    stage = ReplicaHarness(crowd, 1)
-    mark_in_sync(stage, *range(2, 2 + PART_AUTHORS_MAX))
-    stage.announce(2, version=CHECKPOINTS_VERSION)
-    stage.handle(make_retention_update(crowd.events))
-    assert stage.replica.log.find_pruning_blocker() == PruningBlocker("release", key(2).peer_id)
 
 
 def test_largest_checkpoint_is_within_limits() -> None:

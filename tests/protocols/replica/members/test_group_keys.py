@@ -6,7 +6,7 @@ from coterie_protocols.membership.group_key import derive_alias, hash_former_mem
 from coterie_protocols.replica.members.group_keys import OTHER_MEMBER_DELAY_S, ROTATION_INTERVAL_MS
 from coterie_protocols.stimuli import RemovalRequested
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import GROUP_KEYS_VERSION, GroupKey
+from coterie_protocols.sync.messages import GroupKey
 from protocols.builders import EventBuilder, key
 from protocols.removal_vectors import ANNA, BEN, CARL, FOUNDER, build_coterie
 from protocols.replica_harness import ReplicaHarness, broadcasts, of, sends
@@ -22,8 +22,6 @@ def get_sent_keys(effects: list[Effect], peer: int) -> list[GroupKey]:
 def connect_peers(stage: ReplicaHarness, *peers: int) -> None:
     """Connect peers that run the current release."""
     stage.connect(*peers)
-    for peer in peers:
-        stage.announce(peer, version=GROUP_KEYS_VERSION)
 
 
 def receive_removal(pen: EventBuilder, me: int, *, by: int = ANNA) -> tuple[ReplicaHarness, list[Effect]]:
@@ -45,17 +43,6 @@ def test_remover_distributes_a_new_key_immediately() -> None:
     (aliases,) = (effect.aliases for effect in of(effects, UseAliases))
     assert aliases.published == (derive_alias(pen.coterie, new_key.secret),)
     assert pen.coterie in aliases.subscribed
-
-
-def test_old_alias_is_used_while_a_member_runs_an_older_release() -> None:
-    pen = build_coterie()
-    stage = ReplicaHarness(pen, ANNA)
-    connect_peers(stage, FOUNDER, CARL)
-    stage.connect(BEN)
-    stage.handle(RemovalRequested(1, key(CARL).peer_id))
-    assert stage.replica.group_keys.get_aliases().published[1:] == (pen.coterie,)
-    stage.announce(BEN, leaving=True)
-    assert len(stage.replica.group_keys.get_aliases().published) == 1
 
 
 def test_nothing_is_published_until_the_new_key_arrives() -> None:

@@ -11,7 +11,14 @@ from coterie_protocols.effects import Disconnect, Effect, Save, Send, SendEvents
 from coterie_protocols.replica.members.credentials import NON_MEMBER_EVENTS_MAX
 from coterie_protocols.stimuli import HandshakeCompleted, PeerConnected
 from coterie_protocols.sync.message_encoding import encode_message
-from coterie_protocols.sync.messages import Announcement, Events, JoinRejected, PeerRecords, SyncDone
+from coterie_protocols.sync.messages import (
+    MEMBER_VERSION_MIN,
+    Announcement,
+    Events,
+    JoinRejected,
+    PeerRecords,
+    SyncDone,
+)
 from coterie_protocols.sync.peer_exchange import sign_peer_record
 from protocols.builders import EventBuilder, key
 from protocols.replica_harness import ReplicaHarness, of, sends
@@ -111,7 +118,7 @@ def test_admission_is_witnessed_immediately_regardless_of_head_count(crowd: int)
     stage = ReplicaHarness(pen, 1, settled=False)
     stage.wait(4.0)
     entry = make_entry(pen, 2)
-    (taken, witness) = [effect.event for effect in of(stage.deliver_events(entry, by=2), Save)]
+    taken, witness, *_ = [effect.event for effect in of(stage.deliver_events(entry, by=2), Save)]
     assert taken == entry
     assert (witness.ops, witness.header.author) == ((), stage.peer)
     assert entry.cid in witness.header.parents
@@ -276,3 +283,23 @@ def test_an_entry_that_is_sent_twice_gets_a_valid_witness() -> None:
     effects = ReplicaHarness(pen, 1).frame(2, encode_message(Events((entry.data, entry.data))))
     saved = [decode_event_untrusted(effect.event.data) for effect in of(effects, Save)]
     assert [cid for event in saved for cid in event.header.parents].count(entry.cid) == 1
+
+
+def test_an_outdated_peer_is_told_why_it_cannot_join() -> None:
+    pen = EventBuilder()
+    stage = ReplicaHarness(pen, 1)
+    pen.version = MEMBER_VERSION_MIN - 1
+    effects = stage.deliver_events(make_entry(pen, 2), by=2)
+    [(_, rejection)] = sends(effects)
+    assert "install 0.7 or later" in rejection.reason
+    assert not of(effects, Save)
+
+
+def test_an_outdated_peer_that_another_member_has_admitted_is_a_member() -> None:
+    pen = EventBuilder()
+    pen.join(2)
+    stage = ReplicaHarness(pen, 1)
+    pen.version = MEMBER_VERSION_MIN - 1
+    entry = make_entry(pen, 3)
+    stage.deliver_events(entry, pen.write(2, parents=[entry]), by=3)
+    assert stage.replica.members.outdated == [key(3).peer_id]

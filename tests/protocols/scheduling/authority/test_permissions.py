@@ -5,14 +5,12 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Cancel, Checkpoint, Note, Register, RunId, Submit, TriggerKey, Unregister
+from coterie_protocols.clock.ops import Cancel, Checkpoint, Register, RunId, Submit, TriggerKey, Unregister
 from coterie_protocols.clock.submission import RULES_V3, RULES_V4, ForgeOrder
 from coterie_protocols.clock.transitions import HASH_CHARS
 from coterie_protocols.effects import Effect, Reply
 from coterie_protocols.errors import NotAllowed
-from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
-from coterie_protocols.stimuli import RegistrationChanged, RunCancelled, RunSubmitted
-from coterie_protocols.sync.messages import FINALITY_VERSION, STRICT_CANCELS_VERSION, VERSION
+from coterie_protocols.stimuli import RegistrationChanged, RunCancelled
 from protocols.builders import EventBuilder, cancel, expand, key, register, run_of, spec, submit
 from protocols.histories import Observer
 from protocols.replica_harness import ReplicaHarness, of, untimed
@@ -152,12 +150,3 @@ def test_pruning_gives_no_right_to_cancel_a_retained_run(
     pen.write(BEN, cancel(run, task))
     assert not is_cancelled(pen, run, task)
     assert is_cancelled(pen, run, task, pruned_to=submission) == (may_have_lost_its_cause or rules == RULES_V3)
-
-
-@pytest.mark.parametrize(("version", "rules"), [(FINALITY_VERSION, RULES_V3), (STRICT_CANCELS_VERSION, RULES_V4)])
-def test_a_run_follows_version_4_of_the_rules_only_if_every_member_knows_it(version: int, rules: int) -> None:
-    pen = build_coterie()
-    for member, known in ((ANNA, version), (BEN, VERSION)):
-        pen.write(member, Note(VERSIONS_TOPIC, {key(member).peer_id: str(known)}))
-    stage = ReplicaHarness(pen, FOUNDER, version=VERSION)
-    assert [op.rules for _, op in stage.written(stage.handle(RunSubmitted(1, submit())), Submit)] == [rules]

@@ -8,7 +8,7 @@ from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.replica.offer_acks import ANSWER_S_MAX
 from coterie_protocols.scheduling.claims.claim_acks import ACK_WAIT_S_MAX
 from coterie_protocols.stimuli import DrainRequested, PolicyChanged
-from coterie_protocols.sync.messages import FINALITY_VERSION, ClaimAck, ClaimQuery, OfferAck, OfferQuery
+from coterie_protocols.sync.messages import ClaimAck, ClaimQuery, OfferAck, OfferQuery
 from protocols.builders import key, spec
 from protocols.replica_harness import sends
 from protocols.scheduler_scenario import SchedulerScenario
@@ -22,10 +22,11 @@ def wait(scenario: SchedulerScenario, seconds: float) -> list[Effect]:
     return [effect for _, effect in scenario.stage.wait(seconds)]
 
 
-def make_scenario(rank: int, version: int = FINALITY_VERSION, slots: int = 2) -> SchedulerScenario:
+def make_scenario(rank: int, slots: int = 2) -> SchedulerScenario:
     scenario = SchedulerScenario(spec("t"), rank=rank)
+    scenario.stage.is_acknowledged = False
     for other in scenario.others:
-        scenario.stage.announce(other, version=version, slots=slots)
+        scenario.stage.announce(other, slots=slots)
     return scenario
 
 
@@ -48,22 +49,22 @@ def test_claimant_starts_once_every_nearer_candidate_has_acknowledged() -> None:
     assert started == [False, True]
 
 
-def test_older_releases_and_members_without_slots_are_not_awaited() -> None:
-    for scenario in (make_scenario(2, version=FINALITY_VERSION - 1), make_scenario(2, slots=0)):
-        assert has_start(scenario.begin() + wait(scenario, 1.5))
+def test_members_without_slots_are_not_awaited() -> None:
+    scenario = make_scenario(2, slots=0)
+    assert has_start(scenario.begin() + wait(scenario, 1.5))
 
 
 def test_claimant_starts_when_the_nearer_candidate_leaves() -> None:
     scenario = make_scenario(1)
     assert not has_start(scenario.begin() + wait(scenario, 2.0))
-    assert has_start(scenario.stage.announce(scenario.others[0], leaving=True, version=FINALITY_VERSION))
+    assert has_start(scenario.stage.announce(scenario.others[0], leaving=True))
 
 
 def test_candidate_that_never_answers_delays_the_start_for_a_limited_time() -> None:
     scenario = make_scenario(1)
     effects = scenario.begin()
     for _ in range(int(ACK_WAIT_S_MAX)):
-        effects += scenario.stage.announce(scenario.others[0], version=FINALITY_VERSION) + wait(scenario, 1.0)
+        effects += scenario.stage.announce(scenario.others[0]) + wait(scenario, 1.0)
     assert not has_start(effects)
     assert has_start(wait(scenario, 2.0))
 
@@ -125,7 +126,7 @@ def test_members_are_still_asked_when_discovered_after_an_unanswered_offer() -> 
     scenario.stage.handle(PolicyChanged(Policy(repositories=("*",))))
     for _ in range(int(ANSWER_S_MAX) + 2):
         for other in {1, *scenario.others}:
-            scenario.stage.announce(other, version=FINALITY_VERSION)
+            scenario.stage.announce(other)
         wait(scenario, 1.0)
     assert scenario.stage.replica.scheduler.candidates.is_offer_known
     scenario.stage.deliver_events(scenario.submission, scenario.pen.join(20))

@@ -209,8 +209,7 @@ def test_released_task_goes_to_the_next_worker_and_a_result_ends_it() -> None:
 def test_at_most_once_task_fails_with_its_worker(restarted: bool) -> None:
     stage = make_single_member()
     run, _ = stage.handle_submission(replace(task(), guarantee="at-most-once"))
-    request_task(stage, 1)
-    _, start = stage.wait_for(StartTask)
+    [start] = of(request_task(stage, 1), StartTask)
     if restarted:
         stage = ReplicaHarness(stage.pen, 1)
     else:
@@ -219,7 +218,7 @@ def test_at_most_once_task_fails_with_its_worker(restarted: bool) -> None:
     run_state = stage.replica.state.run(run)
     assert run_state is not None
     view = run_state.get_view("task", stage.replica.state.authority)
-    assert (view.status, view.reason.split("; ")[1]) == ("failure", "not retried because the task is at-most-once")
+    assert (view.status, view.reason.split("; ")[1]) == ("failure", "not retried because it may start at most once")
 
 
 def test_workers_require_the_work_role() -> None:

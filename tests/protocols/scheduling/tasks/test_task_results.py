@@ -42,7 +42,7 @@ def test_task_fails_after_two_members_were_killed_running_it() -> None:
 
 def test_retries_do_not_start_a_third_attempt() -> None:
     play = SchedulerScenario(rank=0, attempt=3, retries=9)
-    effects = play.stage.deliver_events(*twice_stopped(play, *play.others)) + untimed(play.stage.wait(5.0))
+    effects = play.stage.deliver_events(*twice_stopped(play, *play.others)) + untimed(play.stage.wait(10.0))
     assert not of(effects, StartTask)
     assert len(play.stage.written(effects, Done)) == 10
     run = play.stage.replica.state.run(play.run)

@@ -22,7 +22,6 @@ from coterie.sandbox.workspace import Workspace
 from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.runs.reuse import Demand, digest_cache, digest_input
-from coterie_protocols.sync.messages import REUSE_VERSION
 from coterie_protocols.workflow.authority.privileged_jobs import list_dependent_jobs, list_privileged_jobs
 from coterie_protocols.workflow.authority.token_permissions import Permissions
 from coterie_protocols.workflow.model import Json, PlannedJob
@@ -31,6 +30,8 @@ from coterie_protocols.workflow.secrets.secret_validation import list_token_name
 
 _SCHEDULING_FIELDS: Final = ("name", "if_", "concurrency", "needs", "stage")
 """The fields of a job that its steps cannot see. They often contain the ref."""
+_REUSE_RULES: Final = 7
+"""The protocol version that last changed what is observed about a job."""
 _EXTERNAL_CONTEXTS: Final = ("github", "runner", "inputs", "vars")
 """Apart from `job`, the other contexts follow from the inputs that every job has, or from its steps."""
 
@@ -154,7 +155,7 @@ def describe_machine(settings: RunnerSettings, isolation: str, key: SigningKey, 
 @cache
 def _describe_release() -> tuple[str, int]:
     """The release stands for the commits of the built-in actions, and for what is observed about a job."""
-    return version("coterie"), REUSE_VERSION
+    return version("coterie"), _REUSE_RULES
 
 
 @cache

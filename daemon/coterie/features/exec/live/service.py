@@ -21,7 +21,6 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import PeerId
 from coterie_protocols.scheduling.runs.run import Run
-from coterie_protocols.sync.messages import COMMAND_VERSION
 
 STDOUT_SERVICE: Final = "exec-stdout"
 EXCHANGE_S_MAX: Final = 10.0
@@ -83,10 +82,8 @@ class LiveOutputService:
         request = _Request(claim.cid, offset)
         if claim.author == self._node.me:
             piece = await self._read_here(request)
-        elif self._node.members.get_version(claim.author) >= COMMAND_VERSION:
-            piece = await self._ask(claim.author, request)
         else:
-            return _NOTHING
+            piece = await self._ask(claim.author, request)
         if piece is None:
             return _NOTHING
         return LiveOutputView(f"{claim.cid}/{piece.try_number}", b64encode(piece.data).decode())

@@ -23,7 +23,6 @@ from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.names import RunId
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_numbers import to_numeric_id
-from coterie_protocols.sync.messages import STATE_VERSION
 from coterie_protocols.workflow.planning.inputs import DISPATCH
 
 HOURLY_DISPATCHES_MAX: Final = 120
@@ -65,9 +64,8 @@ class JobDispatcher:
         except ValidationError:
             raise RelayError("expected `ref`, and `inputs` with strings, numbers or booleans", 422) from None
         request = DispatchRequest(path=workflow.path, ref=body.ref, inputs=body.format_inputs())
-        # The new run must follow the job's uploads in the clock. An older release publishes none.
-        if call.job.member not in self.history.host.node.members.find_older_than(STATE_VERSION):
-            await self.exchange.synchronize(call.job, call.grant.job_token)
+        # The new run must follow the job's uploads in the clock.
+        await self.exchange.synchronize(call.job, call.grant.job_token)
         run = await self._start(repository.id, request, call.job)
         version = call.request.headers.get("x-github-api-version", "")
         if version < _RUN_DETAILS_VERSION and not body.return_run_details:

@@ -3,7 +3,6 @@
 from collections.abc import AsyncGenerator, Container
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
 
 import structlog
 import trio
@@ -31,11 +30,10 @@ from coterie.features.state.transfer import (
     open_channel,
     send_tree,
 )
-from coterie.features.state.verification import OlderHolders, read_remote_tree, to_age
+from coterie.features.state.verification import to_age
 from coterie.formats.humanize import truncate_to_line
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie_protocols.names import PeerId
-from coterie_protocols.sync.messages import STATE_VERSION
 
 log = structlog.get_logger(__name__)
 
@@ -54,11 +52,9 @@ class NamedClient:
         self.store = holder.store
         self.node = holder.register.node
         self._streams = streams
-        self._older = OlderHolders()
 
     def list_online(self) -> list[PeerId]:
-        members = self.node.members
-        return [peer for peer in members.online if peer != self.node.me and members.get_version(peer) >= STATE_VERSION]
+        return [peer for peer in self.node.members.online if peer != self.node.me]
 
     async def survey(self, base: Revision, action: Action = "list", since: float | None = None) -> Survey:
         """With `since`, the other members report only copies that were verified after that time."""
@@ -68,10 +64,8 @@ class NamedClient:
             try:
                 async with self._connect(member, action, base, since=since) as channel:
                     answer = await _receive_answer(channel)
-                if since is not None and answer.roots and not answer.is_verified:
-                    read = partial(self._read_copies, member, base, answer)
-                    await self._older.verify(member, base.address, since, read)
-                answers[member] = answer
+                if since is None or answer.is_verified or not answer.roots:
+                    answers[member] = answer
             except Unreachable as error:
                 log.debug("cannot list versions", peer=member, reason=str(error))
 
@@ -80,13 +74,6 @@ class NamedClient:
                 for member in self.list_online():
                     nursery.start_soon(ask, member)
         return Survey(self.node, base, answers)
-
-    async def _read_copies(self, member: PeerId, base: Revision, answer: Answer) -> None:
-        for version in base.record.versions:
-            if version.root in answer.roots:
-                async with self._connect(member, "fetch", base, version) as channel:
-                    await _receive_answer(channel)
-                    await read_remote_tree(channel, version.root)
 
     async def end_lost_turn(self, base: Revision) -> None:
         """Record the last save of a writer that is no longer active, unless another machine is faster.

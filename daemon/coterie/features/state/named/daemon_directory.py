@@ -55,7 +55,6 @@ def open_daemon_directory(
     run = node.runs.get(task.run)
     if run is None:
         raise TryLater("the run is no longer valid")
-    node.members.require_named_state()
     access = node.runs.get_state_access(run, name)
     if access.address.repository_id:
         raise BadMessage("only a command's list can have a record")

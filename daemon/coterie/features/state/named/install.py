@@ -48,7 +48,6 @@ def build_named_keeper(client: NamedClient, name: str, call: ActionCall, attempt
     access = node.runs.get_state_access(run, name)
     address = access.address
     try:
-        node.members.require_named_state()
         client.register.read(address)
     except UserError as error:
         raise ActionFailed(error.describe()) from None

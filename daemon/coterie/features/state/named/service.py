@@ -162,7 +162,7 @@ class NamedService:
     async def require_changeable(self, address: Address) -> Revision:
         members = self._node.members
         me = self._node.me
-        members.require_named_state()
+        members.require_no_hold()
         base = await read_settled(self._client, address)
         creator = base.record.creator
         if not members.may(me, "admin"):
