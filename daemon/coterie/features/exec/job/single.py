@@ -21,9 +21,9 @@ from coterie.generated.runner_commands import write_outputs
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.features.exec.job.changes.clean_tree import CleanTree
     from coterie.features.exec.job.changes.tracker import ChangeTracker
     from coterie.formats.file_archive import Scan
+    from coterie.tries.clean_tree import CleanTree
 
 _STOPPED: Final = Exit(1, "")
 

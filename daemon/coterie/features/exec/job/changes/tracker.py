@@ -21,10 +21,10 @@ from coterie.features.exec.changes.change import (
 )
 from coterie.features.exec.changes.job_repository import JobRepository
 from coterie.features.exec.invocation import CHANGE_FILE, Invocation
-from coterie.features.exec.job.changes.clean_tree import CleanTree, Differences
 from coterie.features.exec.job.left_behind import is_bookkeeping
 from coterie.formats.file_archive import FileEntry, Scan, escape_name, scan_outputs
 from coterie.sandbox.removal import remove_path
+from coterie.tries.clean_tree import CleanTree, Differences
 from coterie_protocols.errors import UserError
 
 SECRET_CHARS_MIN: Final = 8

@@ -10,12 +10,12 @@ import tempfile
 from collections.abc import Iterable
 from pathlib import Path
 
-from coterie.features.exec.job.changes.clean_tree import CleanTree
 from coterie.features.exec.job.changes.tracker import ChangeTracker, ItemInput
 from coterie.features.exec.job.executor.trees import Tree, Trees, decompress, set_metadata
 from coterie.formats.file_archive import Scan
 from coterie.lists.plan import InputFile
 from coterie.sandbox.removal import remove_path
+from coterie.tries.clean_tree import CleanTree
 
 
 class CleanTrees(Trees):
