@@ -65,6 +65,8 @@ def submit_plan(
     from coterie.engine.distributed.payload import KEY
     from coterie.engine.functions.messages import encode_json_bytes
 
+    if plan.kind != "workflow":
+        calls.require_run_kinds("a distributed map")
     payload = dict(plan.payload[KEY])
     document = encode_json_bytes(payload["workflow"])
     if len(document) > INLINE_WORKFLOW_BYTES_MAX:
@@ -77,6 +79,7 @@ def submit_plan(
         "care": care,
         "payload": {KEY: payload},
         "priority": priority,
+        "git": {"kind": plan.kind},
     }
     if sender.artifacts:
         request["artifacts"] = sender.artifacts

@@ -34,6 +34,7 @@ def register_scheduled(
     both cases. Return a coterie.registration/1 document. Raise InvalidWorkflow or another UserError.
     """
     from coterie.client.distribution import choose_distribution
+    from coterie.engine.distributed.document import choose_kind
     from coterie.engine.distributed.scheduled import build_scheduled_workflow
     from coterie.engine.planning.spec_document import spec_from_json
 
@@ -45,8 +46,12 @@ def register_scheduled(
     python = schedule.python or (sys.executable if is_here and not prepared.requirements else None)
     _set_interpreter(python, prepared.document)
     tree = prepared.root if with_source else None
+    spec = spec_from_json(prepared.document)
+    kind = choose_kind(spec, schedule.placement)
+    if kind != "workflow":
+        calls.require_run_kinds("a distributed map")
     text = build_scheduled_workflow(
-        spec_from_json(prepared.document),
+        spec,
         inputs,
         crons=schedule.crons,
         timezone=schedule.timezone,
@@ -60,6 +65,7 @@ def register_scheduled(
     submit: Document = {
         "file": f"{prepared.spec.id}.yml",
         "text": text,
+        "git": {"kind": kind},
         "priority": prepared.spec.priority if priority is None else priority,
     }
     if tree is not None:

@@ -24,7 +24,6 @@ from coterie.cluster.job_view_cache import JOBS_MIN, JobViewCache
 from coterie.cluster.members.views import CapacityView, GpuView, MemberView
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
-from coterie.cluster.runs.commands import is_command
 from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.job_names import name_tasks
 from coterie.cluster.runs.reuse import describe_reuse
@@ -41,6 +40,7 @@ from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
+from coterie_protocols.run_kinds import EXEC_KINDS
 from coterie_protocols.scheduling.authority.approval import APPROVAL_FILE, Gate, get_gate, is_fork_request
 from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.lists.jobs import is_dispatcher, is_pilot
@@ -119,7 +119,8 @@ def build_run_view(
         is_restricted=is_restricted(replica, run, trigger),
         is_trial=run.origin is not None and run.origin.is_trial,
         is_debug=submission.op.is_debug,
-        is_command=is_command(run),
+        is_command=run.kind in EXEC_KINDS,
+        kind=run.kind,
         is_shadow=bool(provenance and provenance.is_shadow),
         cancelled_by=cancel[0].author if cancel else None,
         cancelled_at=format_rfc3339(cancel[0].time_ms) if cancel else None,

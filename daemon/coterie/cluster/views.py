@@ -12,6 +12,7 @@ from coterie_protocols.clock.ops import Status
 from coterie_protocols.names import RUN_CHARS_SHOWN as RUN_CHARS_SHOWN
 from coterie_protocols.replica.queries.finality import Finality
 from coterie_protocols.results import get_conclusion, is_failed_job
+from coterie_protocols.run_kinds import RunKind
 from coterie_protocols.scheduling.runs.run import RunStatus
 from coterie_protocols.scheduling.runs.run_summary import Conclusion
 from coterie_protocols.scheduling.tasks.step_records import Annotation, FailedTest, LineRange
@@ -233,6 +234,7 @@ class RunView:
     maps: tuple[MapView, ...] = ()
     is_command: bool = False
     """Whether `coterie exec` has started it."""
+    kind: RunKind = "workflow"
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:

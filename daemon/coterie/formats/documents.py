@@ -326,6 +326,7 @@ class RunDocument(TypedDict):
     overtaken_by: NotRequired[str | None]
     maps: NotRequired[list[MapDocument]]
     is_command: NotRequired[bool]
+    kind: NotRequired[Literal["workflow", "workflow_with_maps", "map", "command", "list", "batches"]]
     schema: Literal["coterie.run/1"]
 
 
@@ -1110,6 +1111,7 @@ class RunRowDocument(TypedDict):
     is_rollback: bool
     items: str
     is_command: bool
+    kind: NotRequired[Literal["workflow", "workflow_with_maps", "map", "command", "list", "batches"]]
     schema: Literal["coterie.run-row/1"]
 
 

@@ -7,9 +7,6 @@ from typing import Final
 
 RUN_MODULE: Final = 'exec "$COTERIE_PYTHON" -P -m'
 """Starts the script of each such step. A module's name follows."""
-COMMAND_DIRECTORY: Final = "exec/"
-"""Where the workflow files of commands appear to be."""
-COMMAND_JOB: Final = "command"
 CHECK_NAME: Final = "machine-check"
 """The name of the command with which `peer add` and `peer upgrade` test a machine."""
 FIRST_LINE: Final = "The command's standard error follows."

@@ -326,6 +326,8 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
         value["pause"] = facts.pause_s
     if facts.untrusted:
         value["untrusted"] = facts.untrusted
+    if facts.kind:
+        value["kind"] = facts.kind
     if facts.provenance:
         value["provenance"] = {**provenance_to_value(facts.provenance)}
     return value

@@ -154,6 +154,8 @@ class RunFacts:
     """For a debug run, how long a failed job stays paused. Otherwise 0."""
     untrusted: UntrustedOrigin = ""
     """Read this through `get_declared_origin`, which also understands the facts of older releases."""
+    kind: str = ""
+    """Read this through `read_run_kind`, which also understands the runs that have none."""
 
 
 class TransitionRef(NamedTuple):

@@ -191,6 +191,7 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
     try:
         fields = Fields(value, "facts")
         pause_s, origin = fields.lenient_integer("pause", 0, PAUSE_S_MAX), fields.raw("untrusted")
+        kind = fields.raw("kind")
         return RunFacts(
             repository=fields.optional_text("repository") or "",
             ref=fields.optional_text("ref") or "",
@@ -203,6 +204,7 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
             pause_s=pause_s,
             provenance=parse_provenance_untrusted(fields.raw("provenance")),
             untrusted="dependabot" if origin == "dependabot" else "fork" if origin else "",
+            kind=kind if isinstance(kind, str) else "",
         )
     except BadMessage:
         return None

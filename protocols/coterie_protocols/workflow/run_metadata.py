@@ -1,4 +1,4 @@
-"""The metadata of a run: its Git facts, its repository, and the marks of trial runs and debug runs.
+"""The metadata of a run: its Git facts, its repository, its kind, and the marks of trial runs and debug runs.
 
 Plans, registrations, requests and saved local runs store it under `git`, as an ordered map of strings.
 """
@@ -153,6 +153,8 @@ class RunMetadata(_StringMap):
     """The commits of the called workflows from other repositories, as `OWNER/NAME@REF=COMMIT` separated by spaces."""
     called_refs: str = _entry()
     """Like `called_commits`, with `FULL_REF@SERVER` as values. Releases before 0.5.0 do not record it."""
+    kind: str = _entry()
+    """The `RunKind` of a generated workflow. Reruns and the runs of a registration inherit it."""
     requester: str = _entry()
     """The members for which the run was started, separated by spaces. This never comes from a client."""
     unconfirmed_owner: str = _entry()

@@ -11,6 +11,7 @@ from coterie.cli.render.terminal_text import flatten_line, truncate_middle
 from coterie.formats.humanize import format_count, format_duration, format_names, format_rate
 from coterie.formats.map_progress import EXAMPLES_MAX, ErrorGroup, NamedItem
 from coterie.lists.tallies import number_item
+from coterie_protocols.run_kinds import QUEUE_KINDS
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MapDocument, MapMachineDocument, RunDocument
@@ -22,15 +23,12 @@ ACTIVITIES: Final = {"preparing": "preparing", "ready": "waiting for items", "ab
 
 def find_list(run: "RunDocument") -> "MapDocument | None":
     """Return the run's list, if it consists of nothing else."""
-    for entry in run.get("maps", ()):
-        if entry["dispatcher"] and all(job["id"] in (entry["id"], *entry["parts"]) for job in run["jobs"]):
-            return entry
-    return None
+    return next(iter(run["maps"]), None) if run.get("kind") in QUEUE_KINDS else None
 
 
 def has_internal_jobs(run: "RunDocument") -> bool:
     """Return whether the run is a list or one command, whose user has never written its jobs."""
-    return find_list(run) is not None or (run.get("is_command", False) and not run.get("maps"))
+    return find_list(run) is not None or run.get("kind") == "command"
 
 
 def name_item(run: "RunDocument", entry: "MapDocument", number: int) -> str:

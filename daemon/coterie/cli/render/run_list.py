@@ -51,7 +51,7 @@ class ListedRun(NamedTuple):
 
 
 def _is_command_or_map(row: RunRowDocument) -> bool:
-    return bool(row["is_command"] or row["items"])
+    return row.get("kind", "workflow") != "workflow"
 
 
 def _get_kind(row: RunRowDocument) -> str:

@@ -24,7 +24,6 @@ from coterie.cli.render.output import colorize, format_status, print_note, print
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import MapDocument, RunDocument
-from coterie.formats.generated_steps import COMMAND_JOB
 
 
 def print_list_status(run: RunDocument, names: Mapping[str, str]) -> None:
@@ -63,7 +62,7 @@ def describe_outcome(run: RunDocument, names: Mapping[str, str]) -> Iterator[str
 
 
 def _describe_command(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
-    job = next(job for job in run["jobs"] if job["id"] == COMMAND_JOB)
+    job = run["jobs"][0]
     if job["peer"]:
         machine = names.get(job["peer"], shorten_peer_id(job["peer"]))
         duration = format_duration(seconds_between(job["started_at"], job["ended_at"]))

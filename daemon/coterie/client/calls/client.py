@@ -14,6 +14,7 @@ from coterie.client.calls.client_tasks import TaskCalls
 from coterie.client.calls.connection import (
     SIZE_HEADER,
     DaemonNotRunning,
+    DaemonTooOld,
     Document,
     OptionalRoute,
     RequestRejected,
@@ -75,6 +76,11 @@ class Client(ExecutionCalls, TaskCalls):
     def health(self) -> HealthDocument:
         """Return coterie.health/1. This succeeds as soon as the daemon is serving."""
         return self.get("/v1/health")
+
+    def require_run_kinds(self, subject: str) -> None:
+        """Raise DaemonTooOld unless the daemon reports the kind of each run, and reads the newest lists."""
+        if "version" not in self.health():  # it came with the same release
+            raise DaemonTooOld(f"{subject} needs a daemon with release 0.8.0 or later", self.remote)
 
     def members(self) -> MembersDocument:
         """Return the members as seen by this peer."""

@@ -16,7 +16,6 @@ from coterie.cluster.overview.insights.sources import Sources
 from coterie.cluster.overview.repositories import Selection
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import CommitView, RunRow
-from coterie.cluster.runs.commands import is_command_or_map
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.scheduling.runs.run import Run, RunStatus
 
@@ -150,7 +149,7 @@ class HomeQueries:
 
     def _select_commands(self) -> list[IndexEntry]:
         newest = islice(self._sources.index.iter_newest(), COMMANDS_INSPECTED_MAX)
-        entries = [entry for entry in newest if is_command_or_map(entry.run)]
+        entries = [entry for entry in newest if entry.run.kind != "workflow"]
         active = [entry for entry in entries if entry.status in ("queued", "running")]
         ended = [entry for entry in entries if entry.status not in ("queued", "running")]
         return active[:COMMANDS_SHOWN] + ended[:COMMANDS_SHOWN]

@@ -130,6 +130,7 @@ class RunRowBuilder:
             run_number=commit.run_number,
             items=_describe_items(run),
             is_command=run.is_command,
+            kind=run.kind,
             is_rollback=is_rollback(entry.run, self._replica.runs),
         )
         if (
@@ -182,7 +183,7 @@ def _describe_items(run: RunView) -> str:
             if entry.failed and run.ended_at is None:  # afterwards, the row's failure counts them
                 done += f", {entry.failed:,} failed"
             return f"{done}, {format_binary_size(entry.output_bytes)}" if entry.output_bytes else done
-        if run.is_command and entry.total:  # it runs in batches
+        if run.kind == "batches" and entry.total:
             return f"{entry.done:,} of {format_count(entry.total, 'item')}"
     return ""
 

@@ -6,6 +6,7 @@ from typing import Literal
 
 from coterie.cluster.members.views import MemberView
 from coterie.cluster.views import JobStatus, ObstacleView, PauseView
+from coterie_protocols.run_kinds import RunKind
 from coterie_protocols.scheduling.runs.run import RunStatus
 
 
@@ -116,6 +117,7 @@ class RunRow:
     """For a command's list, how many items are done, and the size of their output."""
     is_command: bool = False
     """Whether `coterie exec` has started it."""
+    kind: RunKind = "workflow"
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

@@ -25,6 +25,7 @@ from coterie.lists.pilots import Fleet
 from coterie.lists.plan import Plan
 from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, ITEMS_SUFFIX, TASKS_MAX
 from coterie_protocols.resources import parse_request
+from coterie_protocols.run_kinds import RunKind
 from coterie_protocols.workflow.syntax.steps import validate_id
 
 EVENT: Final = "workflow_dispatch"
@@ -66,7 +67,14 @@ class DistributedPlan:
 
     text: str
     payload: Mapping[str, Json]
+    kind: RunKind
     notes: tuple[str, ...] = ()
+
+
+def choose_kind(spec: WorkflowSpec, placement: Placement) -> RunKind:
+    if placement == "run" or all(step.type != "map" for step in spec.steps):
+        return "workflow"
+    return "map" if len(add_outputs_step(spec).steps) == 1 else "workflow_with_maps"
 
 
 def plan_distribution(
@@ -94,7 +102,7 @@ def plan_distribution(
     jobs = builder.build_whole_workflow() if placement == "run" else builder.build_steps()
     queue = replace(distribution.options.queue or QueueOptions(), maps=builder.fleets)
     payload = build_payload(full_spec, resolved_inputs, replace(distribution.options, queue=queue))
-    return DistributedPlan(_encode(spec, jobs), payload, list_caveats(spec, placement))
+    return DistributedPlan(_encode(spec, jobs), payload, choose_kind(spec, placement), list_caveats(spec, placement))
 
 
 def plan_map(spec: WorkflowSpec, plan: Plan, distribution: Distribution, *, source: bool) -> DistributedPlan:
@@ -103,7 +111,7 @@ def plan_map(spec: WorkflowSpec, plan: Plan, distribution: Distribution, *, sour
     check_distributable(spec, "job")
     builder = _create_builder(spec, spec.steps, distribution, source)
     options = replace(distribution.options, queue=QueueOptions(builder.fleets, has_exact_results=True))
-    return DistributedPlan(_encode(spec, builder.build_list(plan)), build_payload(spec, {}, options))
+    return DistributedPlan(_encode(spec, builder.build_list(plan)), build_payload(spec, {}, options), "map")
 
 
 def _encode(spec: WorkflowSpec, jobs: Mapping[str, Job]) -> str:

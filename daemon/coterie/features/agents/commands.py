@@ -60,7 +60,7 @@ def start_command(client: Client, command: Sequence[str], items: Sequence[str] |
 
 def read_results(client: Client, run: RunDocument, item: int, after: int) -> str:
     """Raise UserError."""
-    is_list = run["jobs"][0].get("is_dispatcher", False)
+    is_list = run.get("kind") == "list"
     with TemporaryFile() as stdout:
         _, messages = _run_cli(client, ["output", "--no-files", *["--json"] * is_list, run["run"]], stdout)
         size = stdout.seek(0, 2)

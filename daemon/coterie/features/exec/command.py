@@ -15,6 +15,7 @@ from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
+    from coterie.client.calls.client import Client
     from coterie.features.exec.changes.target import ChangeTarget
     from coterie.features.exec.local.done_file import DoneFile
 
@@ -183,7 +184,7 @@ def exec_command(
     with _open_scratch() as scratch, _open_done(options.done) as done:
         if done is not None and is_waiting:
             done.require_lasting_output()
-        session = Session(get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
+        session = Session(_get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
         code = session.start(options) if resume is None else session.resume(resume)
     context.exit(code)
 
@@ -245,7 +246,7 @@ def output_command(
         if done_file is not None:
             done_file.require_lasting_output()
         delivery = replace(delivery, done=done_file, is_reading=True)
-        session = Session(get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
+        session = Session(_get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
         code = (
             session.read_since(target, since, follow=follow)
             if since and target
@@ -296,3 +297,9 @@ def _check_delivery(failed: Path | None, unordered: bool, *, is_waiting: bool) -
         raise UserError("--failed needs the end of the run", "use it later, with `coterie output`")
     if failed is not None and not failed.parent.is_dir():
         raise UserError(f"the directory {failed.parent} does not exist", "create it, or change --failed")
+
+
+def _get_client(socket: Path | None) -> "Client":
+    client = get_client(socket)
+    client.require_run_kinds("this command")
+    return client

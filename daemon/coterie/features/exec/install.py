@@ -11,7 +11,6 @@ from coterie.api.routes.blobs import BlobView
 from coterie.api.uploads import read_with_timeout
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
-from coterie.cluster.runs.commands import is_command
 from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.exec.invocation import STEP, name_workflow_file
 from coterie.features.exec.live.service import OFFSET_MAX, STDOUT_SERVICE, LiveOutputService, LiveOutputView
@@ -22,6 +21,7 @@ from coterie.node.interface import Node
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import ENGINE_ACTION, PeerId, RunId
+from coterie_protocols.run_kinds import EXEC_KINDS
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -168,7 +168,7 @@ def _get_owner(node: Node, run: Run) -> PeerId:
 
 def _get_run(node: Node, run_id: str) -> Run:
     run = node.runs.get(RunId(run_id))
-    if run is None or not is_command(run):
+    if run is None or run.kind not in EXEC_KINDS:
         raise NotFound(
             f"{run_id} is not a run of `coterie exec`", "for other runs, use `coterie watch` or `coterie rerun`"
         )
@@ -185,7 +185,9 @@ def _find_newest(node: Node) -> Run | None:
     The check of a machine has no output, and would pass for that of the user's command.
     """
     own = [
-        run for run in node.runs.all if is_command(run) and not run.invalidation and _get_owner(node, run) == node.me
+        run
+        for run in node.runs.all
+        if run.kind in EXEC_KINDS and not run.invalidation and _get_owner(node, run) == node.me
     ]
     own = [run for run in own if run.origin and run.origin.file[1] != name_workflow_file(CHECK_NAME)]
     typed = [run for run in own if not _get_schedule(run)]

@@ -4,12 +4,11 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from coterie.formats.generated_steps import COMMAND_DIRECTORY, COMMAND_JOB
 from coterie_protocols.errors import UserError
 
 VERSION: Final = 3
 """Of the invocation, and thereby of the job's artifacts and saves. A new field with a default needs no new version."""
-STEP: Final = COMMAND_JOB
+STEP: Final = "command"
 """The ID of the only job, or of the map."""
 INVOCATION_VARIABLE: Final = "COTERIE_EXEC"
 SEED_ARTIFACT: Final = "command.seed"
@@ -75,4 +74,4 @@ class Invocation(NamedTuple):
 
 
 def name_workflow_file(name: str) -> str:
-    return f"{COMMAND_DIRECTORY}{name or '_'}.yml"
+    return f"exec/{name or '_'}.yml"

@@ -141,11 +141,11 @@ class Session:
         run = self.client.run(found["run"])
         self._check_list_options(run)
         self._require_same_record(found)
-        has_tolerated = run["status"] == "success" and _has_queue(run) and run["maps"][0]["failed"]
+        has_tolerated = run["status"] == "success" and run["kind"] == "list" and run["maps"][0]["failed"]
         if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
             _refuse_batches(run)
             wait_until_stopped(self.client, run)
-            run = self.client.rerun(run["run"], {"failed": True, "job": STEP if _has_queue(run) else None})
+            run = self.client.rerun(run["run"], {"failed": True, "job": STEP if run["kind"] == "list" else None})
         return replace(self, delivery=self._recall_delivery(found))._finish(run)
 
     def read(self, target: str | None, *, follow: bool) -> int:
@@ -165,7 +165,7 @@ class Session:
     def _read_found(self, found: "ExecRunDocument", *, is_named: bool, follow: bool) -> int:
         run = self.client.run(found["run"])
         self._check_list_options(run)
-        if _has_queue(run):
+        if run["kind"] == "list":
             run = wait_until_stopped(self.client, run)  # a dispatcher needs only a moment for its last commit
             delivery = self._recall_delivery(found)
             return replace(self, delivery=delivery)._read_list(run, is_named=is_named, follow=follow)
@@ -190,7 +190,7 @@ class Session:
             return results.conclude(run)
 
     def _check_list_options(self, run: "RunDocument") -> None:
-        if self.delivery.list_options and not _has_queue(run):
+        if self.delivery.list_options and run["kind"] != "list":
             raise UserError(
                 f"{self.delivery.list_options} cannot be used for one command, or for a list in batches", "omit it"
             )
@@ -271,7 +271,7 @@ class Session:
                 print_for_scripts(run_id)
             print_success(f"submitted the command; for its output: {self.delivery.format_delivery(run_id)} --follow")
             return 0
-        if not _has_queue(run):
+        if run["kind"] != "list":
             wait = partial(wait_for_run, self.client, run_id, self.delivery.shown)
             return self._attend(run_id, wait, lambda run: conclude(self.client, run, self.delivery, self.scratch))
         from coterie.features.exec.receive.lists.following import ListDelivery
@@ -297,7 +297,7 @@ class Session:
             error.hint = f"the run continues; for its output: {self.delivery.format_delivery(run_id)} --follow"
             raise
         code = deliver(run)
-        if not code and not _has_queue(run) and not run.get("maps") and sys.stderr.isatty():
+        if not code and run["kind"] == "command" and sys.stderr.isatty():
             self._print_place(run)
         return code
 
@@ -319,16 +319,12 @@ def _hold_project(target: "ChangeTarget | None") -> AbstractContextManager[None]
     return lock_project(Path(target.root))
 
 
-def _has_queue(run: "RunDocument") -> bool:
-    return run["jobs"][0].get("is_dispatcher", False)
-
-
 def _has_finished(run: "RunDocument") -> bool:
     return run["status"] in RUN_FINISHED and not is_stopping(run)
 
 
 def _refuse_batches(run: "RunDocument") -> None:
-    if run["maps"] and not _has_queue(run):
+    if run["kind"] == "batches":
         raise UserError(
             "this list ran in batches, which can be read but not continued",
             f"get its output and its remaining items: {format_output(run['run'])} --failed rest.txt; "

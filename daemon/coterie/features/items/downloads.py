@@ -10,7 +10,6 @@ from typing import Any, Final, Literal, cast
 
 import trio
 
-from coterie.cluster.runs.commands import is_command
 from coterie.features.items.download_archive import iter_archive
 from coterie.features.items.journal.journal import ANY_WRITER, Cursor
 from coterie.features.items.reader import ResultReader
@@ -93,7 +92,7 @@ class ListDownloads:
                 with TemporaryFile(dir=self.scratch) as stdout:
                     yield from iter_archive(records, outputs, stdout)
                 return
-            separator = b"" if is_command(self.run) else b"\n"
+            separator = b"" if self.run.kind == "list" else b"\n"
             for record in records:
                 if not record.row.error:
                     yield from outputs.iter_stdout(record)

@@ -9,6 +9,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import NeedResult, is_all_omitted, merge_matrix_results
+from coterie_protocols.run_kinds import RunKind
 from coterie_protocols.scheduling.runs.run_summary import RunOutcome
 from coterie_protocols.scheduling.runs.run_summary import RunStatus as RunStatus
 from coterie_protocols.scheduling.runs.run_tasks import RunTasks, blocks_dependents, get_effective_status
@@ -35,6 +36,10 @@ class Upload:
 
 class Run(RunTasks):
     """A run. All peers that have the same events derive the same state for it."""
+
+    @property
+    def kind(self) -> RunKind:
+        return "workflow" if self.origin is None else self.origin.kind
 
     def unload(self, authority: Authority) -> None:
         """Evict the records of a finished run, keeping its outcome and digest."""

@@ -8,6 +8,8 @@ from typing import Literal
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Rerun, RunFacts, Submit, TriggerKey
 from coterie_protocols.identity import PeerId
+from coterie_protocols.run_kinds import RunKind
+from coterie_protocols.scheduling.runs.stored_kinds import read_run_kind
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,7 @@ class RunOrigin:
     claims_fetched: bool = False
     """The submitter's word that a poller fetched the commit. It grants no privilege."""
     tree: str = ""
+    kind: RunKind = "workflow"
 
 
 RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
@@ -74,6 +77,7 @@ def build_origin(header: Header, op: Submit) -> RunOrigin:
         sys.intern(facts.provenance.repository_id) if facts.provenance else "",
         bool(facts.provenance and facts.provenance.is_fetched and not op.is_debug),
         sys.intern(facts.provenance.tree) if facts.provenance else "",
+        read_run_kind(op),
     )
 
 

@@ -353,6 +353,7 @@ def build_run_facts(submission: Submission, placement: Placement) -> RunFacts:
         is_trial=git.is_trial,
         pause_s=git.pause_s,
         untrusted=get_planned_origin(submission),
+        kind=_drop_if_too_long(git.kind),
     )
 
 

@@ -207,7 +207,7 @@ export const getJobName = (id) => id.replace(/ \(\.\.\.\)$/, "");
 /** Return the name of a row's run, such as "CI #42". The number is unknown while no reachable machine has the run's plan. */
 export const getRunName = ({ workflow, run_number: number }) => (number ? `${workflow} #${number}` : workflow);
 
-export const isCommandOrMap = (row) => Boolean(row.is_command || row.items);
+export const isCommandOrMap = (row) => row.kind !== "workflow";
 
 /** Return the subject of a row's commit, unless the row has a better name. */
 export const getRunSubject = (row) => (row.title === row.workflow || isCommandOrMap(row) ? "" : row.title);

@@ -50,7 +50,7 @@ export function RunPage({ run: id, job: jobId }) {
 }
 
 /** Whether the run is a list or one command, whose user has never written its jobs. */
-const hasInternalJobs = (run) => Boolean(findList(run) || (run.is_command && !run.maps.length));
+const hasInternalJobs = (run) => run.kind === "command" || Boolean(findList(run));
 
 function CommandOverview({ run, row, getPeerName, steps, localPeer }) {
   const map = findList(run);

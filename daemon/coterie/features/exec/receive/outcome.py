@@ -100,7 +100,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
     code = run["jobs"][0]["outputs"].get("exit_code", "")
     if re.fullmatch(r"[1-9][0-9]{0,2}", code):
         return min(int(code), 255)
-    if run["status"] == "cancelled" and not run.get("maps") and SINGLE_ARTIFACT not in artifacts:
+    if run["status"] == "cancelled" and run["kind"] == "command" and SINGLE_ARTIFACT not in artifacts:
         print_message("the command has stored no output; a retry also delivers any that was saved with its --state")
     _report_failures(run, failures)
     print_message(f"to retry: {options.format_retry(run['run'])}")

@@ -43,6 +43,7 @@ from coterie.formats.generated_steps import name_project
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import GIT_LABEL
 from coterie_protocols.resources import parse_request
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 if TYPE_CHECKING:
     from coterie.features.exec.local.done_file import DoneFile
@@ -168,6 +169,7 @@ class Submission:
         if self._options.stdin:
             self._uploads.artifacts.update(upload_stdin(self._client, self._uploads.scratch))
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
+        git |= RunMetadata(kind="list" if self._options.has_items else "command")
         if not self._options.cron:
             git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies
         return {

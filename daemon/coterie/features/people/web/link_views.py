@@ -29,7 +29,7 @@ def show_run(run: RunView, withheld: Collection[str]) -> Document:
     ]
     lists = (entry for entry in run.maps if entry.dispatcher and entry.dispatcher not in withheld)
     maps = [_show_list(entry, is_command=run.is_command) for entry in lists]
-    return _keep(run, _RUN_FIELDS, "is_shadow is_command") | {"jobs": jobs, "maps": maps}
+    return _keep(run, _RUN_FIELDS, "is_shadow is_command kind") | {"jobs": jobs, "maps": maps}
 
 
 def _show_list(entry: MapView, *, is_command: bool) -> Document:
@@ -43,7 +43,7 @@ def _show_list(entry: MapView, *, is_command: bool) -> Document:
 
 
 def show_row(row: RunRow) -> Document:
-    return _keep(row, _ROW_FIELDS, "commit_url pull_request_url run_number is_rollback is_command")
+    return _keep(row, _ROW_FIELDS, "commit_url pull_request_url run_number is_rollback is_command kind")
 
 
 def show_steps(jobs: Iterable[JobStepsView], withheld: Collection[str]) -> list[Document]:

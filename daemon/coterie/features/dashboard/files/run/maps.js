@@ -24,7 +24,7 @@ export function findMergedJobs({ maps = [] }) {
 }
 
 /** Return the run's list, if it consists of nothing else. */
-export const findList = ({ jobs, maps = [] }) => maps.find((map) => map.dispatcher && jobs.every(({ id }) => id === map.id || map.parts.includes(id)));
+export const findList = ({ kind, maps }) => (kind === "list" || kind === "map" ? maps[0] : undefined);
 
 /** The maps of a workflow that also has other jobs. */
 export function Maps({ run }) {
