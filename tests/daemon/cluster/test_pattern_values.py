@@ -3,7 +3,7 @@
 import json
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 
 import pytest
@@ -218,7 +218,7 @@ async def test_commands_see_the_patterns_that_runs_get(tmp_path: Path) -> None:
         for scope in (APP.name, WEB, ALL, ""):
             await set_secret(admin, True, scope, "value")
         views = map(admin.shared.add_matches, admin.shared.list_values("secret"))
-        documents = [{"repository": view.repository, "matches": view.matches} for view in views]
+        documents = list(map(asdict, views))
         for repository, scopes in ((APP, ["", ALL, WEB, APP.name]), (public, [""])):
             assert [item["repository"] for item in filter_by_repository(documents, (repository.name,))] == scopes
         await admin.shared.remove("secret", f"https://{ALL}", "", "KEY")

@@ -115,6 +115,8 @@ async def test_only_a_deployment_whose_condition_holds_waits_for_a_quorum(
             (run, ("prod",), job.reason)
         ]
         assert format_run_line(asdict(view)).endswith(f"\n| {view.finality_note}")
-        client = Mock(members=lambda: {"members": []}, status=lambda: {"coterie_name": ""}, executions=lambda *_: [])
+        client = Mock(
+            members=lambda: {"members": [], "former": []}, status=lambda: {"coterie_name": ""}, executions=lambda *_: []
+        )
         top = build_overview(client, [asdict(view)])
         assert job.reason in [queued["reason"] for queued in top["queue"]]

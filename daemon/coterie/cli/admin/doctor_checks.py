@@ -25,7 +25,6 @@ from coterie.cli.admin.doctor_machine import (
     check_toolchains,
 )
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
-from coterie.client.calls.connection import OptionalRoute
 from coterie.features import load_entries
 from coterie.formats.documents import ChecksDocument, MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyConfig
@@ -79,10 +78,9 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
 
 
 def _fetch_daemon_checks(client: Client) -> Iterator[Check]:
-    """Yield the results of the daemon's own health checks. Older daemons do not provide these checks."""
-    with OptionalRoute():
-        document: ChecksDocument = client.get("/v1/checks", recheck=True)
-        yield from (Check(**fields) for fields in document["checks"])
+    """Yield the results of the daemon's own health checks."""
+    document: ChecksDocument = client.get("/v1/checks", recheck=True)
+    yield from (Check(**fields) for fields in document["checks"])
 
 
 def _check_job_settings(settings: Settings, running: bool) -> Iterator[Check]:
