@@ -139,8 +139,10 @@ def build_services(
     reloader.subscribe(("webhook_secret",), lambda changed: repositories.set_webhook_secret(changed.webhook_secret))
     reloader.subscribe(("run_links",), lambda changed: setattr(links, "own_url", changed.run_links.url))
     splitter, refresh = Splitter(node, components.blobs, blob_fetcher), repositories.refresher.refresh
-    launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, refresh, splitter)
-    manual = ManualTriggers(node, registered, components.blobs, key, repositories.dispatcher)
+    launcher = TriggerLauncher(
+        automatic, blob_fetcher, components.launcher.prepare, refresh, splitter, extensions.convert
+    )
+    manual = ManualTriggers(node, registered, components.blobs, key, repositories.dispatcher, extensions.convert)
     shared_store = SharedStore(node, key)
     tasks = TaskService(peer, components.blobs, blob_fetcher)
     job_api = JobApiServer(tasks, lambda: components.submitters.policy)
@@ -166,6 +168,7 @@ def build_services(
         submitter=daemon.submitter,
         reruns=daemon.rerun_planner,
         registry=registered,
+        launcher=launcher,
         links=links,
         shared_values=sharing,
         jobs=components.jobs,

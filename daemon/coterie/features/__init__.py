@@ -16,6 +16,7 @@ FEATURES: tuple[str, ...] = (
     "coterie.features.maps",
     "coterie.features.items",
     "coterie.features.exec",
+    "coterie.features.batch_schedules",
     "coterie.features.fleet",
     "coterie.features.migration",
     "coterie.features.dashboard",

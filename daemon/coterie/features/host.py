@@ -22,6 +22,7 @@ from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.singleton_tasks import SingletonTasks
+from coterie.cluster.triggers.automatic_runs import ConvertRegistration, TriggerLauncher, keep_registration
 from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.features import iter_features, load_target
@@ -37,9 +38,11 @@ from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.settings.model import ModelT
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
+from coterie_protocols.clock.ops import Register
 from coterie_protocols.effects import StartTask
 from coterie_protocols.names import Cid
 from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.triggers.registrations import Registration
 
 OpenSaves = Callable[[Run, str, Cid], SavedParts]
 """Takes a task, and the claim under which it saves. A reader has none."""
@@ -71,12 +74,17 @@ class Extensions(ApiExtensions):
     artifact_sources: list[ArtifactSource] = field(default_factory=list[ArtifactSource])
     list_results: list[ListResults] = field(default_factory=list[ListResults])
     find_daemon_task: FindDaemonTask = lambda _: None
+    convert_registration: ConvertRegistration = keep_registration
     job_tokens: TokenIssuer | None = None
     update_pull_request_comment: CommentUpdater | None = None
     may_quote_logs: Callable[[str], bool] = lambda _: False
     """Returns whether the commit statuses of a repository may quote its logs."""
     list_runner_queues: Callable[[], tuple[RunnerQueueView, ...]] = tuple
     get_dashboard_address: Callable[[], str] = str
+
+    async def convert(self, registration: Registration) -> Register:
+        """Call `convert_registration`, for the services that are built before the features are installed."""
+        return await self.convert_registration(registration)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,6 +115,7 @@ class FeatureHost:
     submitter: Submitter
     reruns: RerunPlanner
     registry: WorkflowRegistry
+    launcher: TriggerLauncher
     links: RunLinks
     shared_values: SharedValueService
 

@@ -11,7 +11,7 @@ import trio
 from coterie.cluster.runs.splitter import Splitter
 from coterie.node.interface import Node
 from coterie.node.transfer.blob_fetcher import BlobFetcher
-from coterie_protocols.clock.ops import RunId, Submit, get_referenced_blobs
+from coterie_protocols.clock.ops import Register, RunId, Submit, get_referenced_blobs
 from coterie_protocols.clock.transitions import build_transition, derive_chain_id
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
@@ -25,8 +25,14 @@ LAUNCHES_PER_WORKFLOW_MAX: Final = 4
 """A member that takes over a workflow evaluates all activities of the last hour, while it must renew its leases."""
 CopyBlobs = Callable[[Sequence[Cid]], Awaitable[None]]
 """Returns once another member has stored the blobs, or once that has proved impossible."""
+ConvertRegistration = Callable[[Registration], Awaitable[Register]]
+"""Returns the op from which a run starts, in place of one with an older format. Raises UserError or BadMessage."""
 
 log = structlog.get_logger(__name__)
+
+
+async def keep_registration(registration: Registration) -> Register:
+    return registration.op
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +106,7 @@ class TriggerLauncher:
     prepare: Callable[[StartWorkflow, ReplicaQueries], Submit | None]
     refresh_workflow: Callable[[StartWorkflow], Awaitable[None]]
     splitter: Splitter | None = None
+    convert: ConvertRegistration = keep_registration
     _limiters: WeakValueDictionary[str, trio.CapacityLimiter] = field(default_factory=WeakValueDictionary)
 
     async def launch(self, start: StartWorkflow) -> None:
@@ -115,7 +122,7 @@ class TriggerLauncher:
             has_run = node.runs.find_by_trigger(start.trigger_key) is not None
             if registration is None or has_run or not _is_ours_to_start(start, registration, node):
                 return
-            start = replace(start, register=registration.op, author=registration.header.author)
+            start = replace(start, register=await self.convert(registration), author=registration.header.author)
             required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
             await self.blob_fetcher.require(required_blobs, (start.author,), member=start.author)
             submit = self.prepare(start, node)

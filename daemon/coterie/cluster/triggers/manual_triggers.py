@@ -9,6 +9,7 @@ from typing import Protocol
 from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.requests import TriggerRequest
 from coterie.cluster.runs.submission import plan_submission
+from coterie.cluster.triggers.automatic_runs import ConvertRegistration, keep_registration
 from coterie.cluster.triggers.launcher import build_request, reseal_values
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import OutcomeErrorView, OutcomeView
@@ -34,13 +35,20 @@ class ManualTriggers:
     """Starts workflows through the local peer, whose signing key is `key`."""
 
     def __init__(
-        self, node: Node, registry: WorkflowRegistry, blobs: Blobs, key: SigningKey, dispatcher: RepositoryDispatcher
+        self,
+        node: Node,
+        registry: WorkflowRegistry,
+        blobs: Blobs,
+        key: SigningKey,
+        dispatcher: RepositoryDispatcher,
+        convert: ConvertRegistration = keep_registration,
     ) -> None:
         self._node = node
         self._registry = registry
         self._blobs = blobs
         self._key = key
         self._dispatcher = dispatcher
+        self._convert = convert
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
         """Start every registered workflow whose triggers and filters match the event. May raise UserError."""
@@ -100,7 +108,8 @@ class ManualTriggers:
                     f"it is managed by {name}: trigger it on that machine", f"run the command on {name}"
                 )
                 return _describe_failure(op.name, refusal.message, refusal)
-            workflow = await self._registry.fetch_workflow(registration)
+            op = await self._convert(registration)
+            workflow = await self._registry.fetch_workflow(replace(registration, op=op))
             git = update_provenance(self._node.coterie.repositories, workflow.git, author)
             workflow = replace(workflow, git=git.with_requester(""))
             submit_request = build_request(

@@ -1,0 +1,92 @@
+"""Takes the place of each job of a run that has batches, because this release cannot run those."""
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from coterie.features.batch_schedules.schedules import COMMAND_DIRECTORY, can_run, explain_registration, select_older
+from coterie.node.interface import Node
+from coterie.node.ports.tasks import ArtifactStore, LogWriter
+from coterie_protocols.clock.ops import TriggerKey
+from coterie_protocols.effects import StartTask, StartWorkflow
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, ITEMS_SUFFIX, RUN_CHARS_SHOWN, STATE_LABEL, PeerId
+from coterie_protocols.policy import DeniedByPolicy
+from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.triggers.workflow_starter import SCHEDULE
+from coterie_protocols.stimuli import TaskResult
+
+_PROBLEM: Final = "this run has batches, which only releases before 0.8.0 can run"
+_REPLACEMENT_PREFIX: Final = f"{SCHEDULE}/converted "
+"""Keeps the form of a scheduled time, so that the run counts as started by the member that registered it."""
+
+
+@dataclass(frozen=True, slots=True)
+class BatchRuns:
+    """`launch` starts the run of a trigger key, unless that has one."""
+
+    node: Node
+    launch: Callable[[StartWorkflow], Awaitable[None]]
+
+    def find_task(self, task: StartTask) -> Callable[[LogWriter, ArtifactStore], Awaitable[TaskResult]] | None:
+        run = self.node.runs.get(task.run)
+        return partial(self._refuse, run, task.task) if run is not None and _has_batches(run) else None
+
+    async def _refuse(self, run: Run, task: str, log: LogWriter, store: ArtifactStore) -> TaskResult:
+        """Raise DeniedByPolicy to leave the job to a member of 0.7.0, and fail it if none is online."""
+        if can_run(self.node, self._list_older_workers(), run.specs[task].labels):
+            raise DeniedByPolicy(_PROBLEM)
+        replacement = await self._replace(run)
+        reason = f"{_PROBLEM}; {replacement or self._advise(run)}"
+        log.handle_line(f"##[error]{reason}")
+        return TaskResult("failure", reason=reason)
+
+    def _list_older_workers(self) -> list[PeerId]:
+        members = self.node.members
+        return select_older(self.node, filter(members.is_online, members.find_with_role("work")))
+
+    async def _replace(self, run: Run) -> str:
+        """Start a converted run for a scheduled time that would otherwise be lost, and say which. Return "" if not.
+
+        Nothing may run twice, so no job may have succeeded, and no member of 0.7.0 may be able to take one. All members
+        derive the same trigger key, which therefore gets one run however many jobs are refused.
+        """
+        node, origin = self.node, run.origin
+        if origin is None or origin.trigger_key is None or origin.event != SCHEDULE or origin.rerun:
+            return ""
+        name, key = origin.trigger_key.workflow, origin.trigger_key.key
+        registration = node.coterie.registrations.get(name)
+        if registration is None or key.startswith(_REPLACEMENT_PREFIX):  # a replacement is not replaced in turn
+            return ""
+        older = self._list_older_workers()
+        for spec in run.specs.values():
+            if node.runs.get_task(run, spec.id).status == "success" or can_run(node, older, spec.labels):
+                return ""
+        cron, _, time_ms = key.removeprefix(f"{SCHEDULE}/").rpartition("/")
+        new_key = TriggerKey(name, f"{_REPLACEMENT_PREFIX}{cron}/{time_ms}")
+        await self.launch(StartWorkflow(registration.op, registration.header.author, new_key, SCHEDULE, cron))
+        replacement = node.runs.find_by_trigger(new_key)
+        return "" if replacement is None else f"run {replacement.id[:RUN_CHARS_SHOWN]} takes its place"
+
+    def _advise(self, run: Run) -> str:
+        origin = self.node.runs.get_original(run).origin
+        assert origin is not None, "a known run has a submission"
+        file = origin.file[1]
+        if origin.trigger_key is not None:
+            name = origin.trigger_key.workflow
+            return f"run `coterie trigger -w {name}` on an upgraded machine; {explain_registration(name, file)}"
+        if file.startswith(COMMAND_DIRECTORY):
+            listing = f"coterie output {run.id[:RUN_CHARS_SHOWN]} --failed rest.txt"
+            return f"list its remaining items with `{listing}`, and repeat the command with `--each rest.txt`"
+        return "submit the workflow again; `Run.items` has the results of the items that have finished"
+
+
+def _has_batches(run: Run) -> bool:
+    """Such a run has the jobs that list, run and gather the items of a map, but no dispatcher."""
+    maps = [id_.removesuffix(ITEMS_SUFFIX) for id_ in run.specs if id_.endswith(ITEMS_SUFFIX)]
+    return any(
+        STATE_LABEL in run.specs[id_ + ITEMS_SUFFIX].labels
+        and id_ + DISPATCH_SUFFIX not in run.specs
+        and any(spec.job == id_ + BATCH_SUFFIX for spec in run.specs.values())
+        for id_ in maps
+    )
