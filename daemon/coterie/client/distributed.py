@@ -1,6 +1,7 @@
 """Submits an engine workflow as a distributed run on the coterie."""
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 from coterie.client.calls.client import Client, Document
@@ -81,9 +82,9 @@ def submit_plan(
         "priority": priority,
         "git": {"kind": plan.kind},
     }
+    if with_source:
+        upload = partial(upload_tree, calls, prepared.tree, artifacts=sender.artifacts)
+        request["source"] = upload() if on_warning is None else upload(on_warning)
     if sender.artifacts:
         request["artifacts"] = sender.artifacts
-    if with_source:
-        tree = prepared.tree
-        request["source"] = upload_tree(calls, tree) if on_warning is None else upload_tree(calls, tree, on_warning)
     return calls.submit(request)

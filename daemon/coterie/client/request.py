@@ -249,17 +249,21 @@ def upload_tree(
     *,
     event: str = "",
     is_long_lived: bool = False,
+    artifacts: dict[str, str] | None = None,
 ) -> str:
     """Archive and upload the tree at `root`, and return the name to use in the submission.
 
     `workflow` is the workflow's text, which may request more Git history than the latest commit. `on_warning` is called
     for each excluded file. `value_files` are the files from which secrets and variables were read. A tree that
-    `is_long_lived` must be readable by any member that may join later. Raise UserError if the tree is too large or
-    contains the home directory.
+    `is_long_lived` must be readable by any member that may join later. If there is no `workflow`, the files' times and
+    modes are added to the run's `artifacts`. Raise UserError if the tree is too large or contains the home directory.
     """
+    from coterie.source.attributes import ATTRIBUTES_ARTIFACT
+    from coterie.source.directories import pack_attributes
     from coterie.source.home_directories import contains_home
     from coterie.source.requirements import find_requirements
-    from coterie.source.tree import pack_for_run, pack_source
+    from coterie.source.selection import Selection
+    from coterie.source.tree import list_source_files, pack_for_run
 
     if contains_home(root):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
@@ -269,6 +273,15 @@ def upload_tree(
     pack = partial(pack_for_run, value_files=value_files, event="" if is_long_lived else event)
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
-        for name in pack(root, tar, [workflow], is_plain) if workflow else pack_source(root, tar).skipped:
+        if workflow:
+            skipped = pack(root, tar, [workflow], is_plain)
+        else:
+            selection = Selection(root.resolve())
+            skipped = selection.pack(tar, set(list_source_files(root)), ()).skipped
+            if artifacts is not None:
+                attributes = Path(directory) / "attributes.zip"
+                pack_attributes(selection, attributes)
+                artifacts[ATTRIBUTES_ARTIFACT] = client.put_blob(attributes, "/v1/exec/inputs")["cid"]
+        for name in skipped:
             on_warning(f"excluded from the source tree: {name}")
         return client.upload(tar)

@@ -62,7 +62,7 @@ class Sender:
 
     @contextmanager
     def create_artifact(self, name: str) -> Generator[ZipFile]:
-        if len(self.artifacts) >= INPUT_ARTIFACTS_MAX - 2:  # two others can be open
+        if len(self.artifacts) >= INPUT_ARTIFACTS_MAX - 3:  # two others can be open, and the source tree has one
             raise UserError("the items and arguments are too large for one run", "pass paths, or map them in parts")
         with NamedTemporaryFile(prefix="coterie-") as file:
             with ZipFile(file, "w", ZIP_DEFLATED, compresslevel=1) as archive:

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, Literal
 
+from coterie.source.attributes import Attributes
 from coterie.source.data_directories import DataDirectories
 from coterie.source.extraction import stays_inside
 from coterie.source.git.committed_files import CommittedFiles
@@ -42,6 +43,7 @@ class PackResult:
     names: frozenset[str]
     bytes: int
     skipped: tuple[str, ...]
+    attributes: Mapping[str, Attributes]
 
 
 def pack_for_run(
@@ -97,19 +99,21 @@ def pack_source(
     value_files: Collection[Path] = (),
     selected: Collection[str] | None = None,
     requested: Collection[str] = (),
+    followed: Collection[str] = (),
 ) -> PackResult:
     """Write or append the tree at `root`, without `.git`, to the tar file `out`.
 
     In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Omit
     `value_files` and the default files of secrets and variables, unless they are committed and unchanged. Raise
     UserError if the tree is too large. `selected` replaces the list of its files. The user has asked for the
-    `requested` ones by name, so they are not omitted.
+    `requested` ones by name, so they are not omitted. The `followed` links are stored as their targets.
     """
     names = set(list_source_files(root) if selected is None else selected)
     private = names.intersection(find_value_files(root, value_files, names)).difference(requested)
     committed = CommittedFiles()
     excluded = sorted(name for name in private if not committed.contains(root / name))
-    result = _pack(root, iter(names.difference(excluded)), out, files_max, bytes_max, mode, _read_index_modes(root))
+    names.difference_update(excluded)
+    result = _pack(root, iter(names), out, files_max, bytes_max, mode, _read_index_modes(root), followed)
     return replace(result, skipped=(*result.skipped, *(f"{name}: {EXCLUSION_REASON}" for name in excluded)))
 
 
@@ -145,17 +149,20 @@ def _pack(
     bytes_max: int,
     mode: Mode,
     modes: Mapping[str, int] = _NO_MODES,
+    followed: Collection[str] = (),
 ) -> PackResult:
     names = sorted(unsorted, key=os.fsencode)
     if len(names) > files_max:
         raise build_file_count_error(root, files_max, names)
     skipped: list[str] = []
     sizes: dict[str, int] = {}
+    attributes: dict[str, Attributes] = {}
     total = 0
     with tarfile.open(out, mode, format=tarfile.PAX_FORMAT) as tar:
         for name in names:
             try:
-                info = _build_tar_info(root, name)
+                status = os.stat(f"{root}/{name}", follow_symlinks=name in followed)
+                info = _build_tar_info(root, name, status)
             except PermissionError as error:
                 skipped.append(f"{name}: {error.strerror}")
                 continue
@@ -164,18 +171,20 @@ def _pack(
             if info is None:
                 skipped.append(name)
                 continue
-            info.mode = modes.get(name, info.mode)
+            if name not in followed:
+                info.mode = modes.get(name, info.mode)
             sizes[name] = info.size
             total += info.size
             if total > bytes_max:
                 raise build_size_error(root, bytes_max, sizes)
             try:
                 _add(tar, info, f"{root}/{name}")
+                attributes[name] = Attributes(stat.S_IFMT(status.st_mode) | info.mode, status.st_mtime_ns)
             except PermissionError as error:
                 skipped.append(f"{name}: {error.strerror}")
             except FileNotFoundError:
                 total -= sizes.pop(name)
-    return PackResult(frozenset(sizes), total, tuple(skipped))
+    return PackResult(frozenset(attributes), total, tuple(skipped), attributes)
 
 
 def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: str) -> None:
@@ -209,7 +218,7 @@ def list_tracked_files(root: Path, names: Collection[str]) -> set[str]:
     directories = {Path(name) for name in set(map(os.path.dirname, names))}
     tracked: set[str] = set()
     for directory in directories.union(*(directory.parents for directory in directories)):
-        if _is_clone(str(root / directory)):
+        if is_clone(str(root / directory)):
             prefix = "".join(f"{part}/" for part in directory.parts)
             listing = run_git_if_repository(root / directory, "ls-files", "-z") or ""
             tracked.update(prefix + name for name in listing.split("\0"))
@@ -229,7 +238,7 @@ def _list_all_files(root: Path, is_source: bool = False) -> Iterator[str]:
             continue
         relative = Path(directory).relative_to(root).as_posix()
         prefix = "" if relative == "." else f"{relative}/"
-        if is_source and _is_clone(directory):
+        if is_source and is_clone(directory):
             yield from _list_git_files(Path(directory), prefix, SUBMODULE_DEPTH_MAX)
             subdirectories.clear()
             continue
@@ -238,7 +247,7 @@ def _list_all_files(root: Path, is_source: bool = False) -> Iterator[str]:
     yield from (Path(directory).relative_to(root).as_posix() for directory in unlisted_dirs)
 
 
-def _is_clone(directory: str) -> bool:
+def is_clone(directory: str) -> bool:
     """In a submodule or an additional work tree, `.git` is a file."""
     return os.path.isfile(f"{directory}/.git") or os.path.exists(f"{directory}/.git/HEAD")
 
@@ -257,8 +266,7 @@ def _list_git_files(root: Path, prefix: str, depth: int) -> Iterator[str]:
             yield prefix + name
 
 
-def _build_tar_info(root: Path, name: str) -> tarfile.TarInfo | None:
-    status = os.lstat(f"{root}/{name}")
+def _build_tar_info(root: Path, name: str, status: os.stat_result) -> tarfile.TarInfo | None:
     info = tarfile.TarInfo(name)
     info.mode = stat.S_IMODE(status.st_mode) & 0o777
     if stat.S_ISREG(status.st_mode):

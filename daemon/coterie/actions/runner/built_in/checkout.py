@@ -26,6 +26,7 @@ from coterie.actions.runner.built_in.helper_process import copy_to_job, generate
 from coterie.actions.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout, take_tree
 from coterie.actions.runner.job_helpers.git.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.actions.runner.jobs.contexts import REMOTE_VARIABLE
+from coterie.source.attributes import ATTRIBUTES_ARTIFACT
 from coterie.source.extraction import measure_history
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, find_ref
@@ -50,7 +51,8 @@ async def _check_out(call: ActionCall) -> None:
     mirror = None if is_run_repository or approved else call.find_mirror(*repository.split("/"))
     if call.withholds_mirrors and not is_run_repository:
         call.write(f"Fetching {repository} from its host. {WITHHELD_HINT}")
-    has_files = is_run_repository and await _move_spare_tree(call, directory)
+    attributes = await _copy_attributes(call) if is_run_repository else ""
+    has_files = is_run_repository and await _move_spare_tree(call, directory, attributes)
     if call.source is not None and is_run_repository:
         archive = "" if has_files else await _copy_source(call, call.source)
     else:
@@ -67,6 +69,7 @@ async def _check_out(call: ActionCall) -> None:
             "fetched": is_fetched,
             "deepens": may_deepen(call.job_steps),
             "own": True,
+            "attributes": attributes,
         }
         options["run_ref"] = "" if is_fetched or not call.github.get("sha") else call.github.get("ref") or ""
     with call.trace.check_out() as git_dirs:
@@ -86,12 +89,25 @@ async def _check_out(call: ActionCall) -> None:
     call.outputs["ref"] = "" if ref.lower() == call.outputs["commit"] else ref or str(default_ref or "")
 
 
-async def _move_spare_tree(call: ActionCall, directory: str) -> bool:
+async def _copy_attributes(call: ActionCall) -> str:
+    """Copy the times and modes of the source tree to the job, if the run has them, as commands and maps do."""
+    if not call.store.has_artifact(ATTRIBUTES_ARTIFACT):  # after a listing, reuse would depend on all artifacts
+        return ""
+    [artifact] = (artifact for artifact in call.store.list_artifacts() if artifact.name == ATTRIBUTES_ARTIFACT)
+    try:
+        return await copy_to_job(call, await call.store.fetch(artifact.blob), "attributes")
+    except UserError as error:
+        raise ActionFailed(f"cannot fetch the times and modes of the source tree: {error.message}") from None
+
+
+async def _move_spare_tree(call: ActionCall, directory: str, attributes: str) -> bool:
     """Return whether a spare has provided a tree without Git history. The job then needs no copy of the archive."""
     taken = take_tree(call)
     if taken is None:
         return False
-    response = await run_helper(call, "spares.spare_tree.run", spare=taken.argument, directory=directory)
+    response = await run_helper(
+        call, "spares.spare_tree.run", spare=taken.argument, directory=directory, attributes=attributes
+    )
     return await confirm_use(call, taken, response)
 
 

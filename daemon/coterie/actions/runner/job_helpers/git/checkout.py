@@ -45,6 +45,7 @@ from coterie.actions.runner.job_helpers.git.submitted_source import (
     write_files,
 )
 from coterie.formats.humanize import format_count
+from coterie.source.attributes import restore_attributes
 from coterie.source.extraction import is_pack_only, read_history, unpack_source
 from coterie.source.history import COTERIE_REFS, FILES, LIMITED, REMOTE, TAGS, HistoryFacts
 from coterie.source.work_tree import parse_gitlinks
@@ -91,6 +92,8 @@ class _CheckoutOptions:
     """`github.ref` of a simulated event. It can be a ref that exists neither in the archive nor on the remote."""
     staged: bool = False
     """Whether the checkout will be copied for another user, who may have an older git."""
+    attributes: str = ""
+    """The file with the times and modes of a source tree that has no history."""
     spare: "SpareCheckout | None" = None
 
 
@@ -160,6 +163,7 @@ def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> 
             log_line("The submitted repository has no commits yet, so all of its files are untracked.")
             _init(dest, "", facts.origin, options).run("symbolic-ref", "HEAD", facts.ref)
         log_line(f"Unpacked {format_count(unpack_source(archive, dest), 'file')} into {dest}")
+        restore_attributes(dest, options.attributes)
         return ""
     except BadMessage as error:
         raise UserError(str(error)) from None

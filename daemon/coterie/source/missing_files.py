@@ -1,0 +1,214 @@
+"""Refuses a command or a map that names a file which exists here, but which its jobs would not find."""
+
+import glob
+import os
+import shlex
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from functools import cached_property
+from itertools import accumulate, islice
+from pathlib import Path
+from typing import Final
+
+from coterie.source.mentions import Mention
+from coterie.source.selection import Selection, is_within, list_parents
+from coterie_protocols.errors import UserError, format_truncated_list
+
+MATCHES_MAX: Final = 100_000
+"""Of one pattern. Later matches are not checked."""
+PATH_CHARS_MAX: Final = 512
+"""A longer text is data."""
+PATHS_SHOWN_MAX: Final = 5
+_SYSTEM_DIRS: Final = (
+    *("/bin", "/dev", "/etc", "/lib", "/lib64", "/nix", "/opt", "/proc", "/run", "/sbin", "/snap", "/sys", "/usr"),
+    *("/var/cache", "/var/lib", "/var/log", "/var/run"),
+)
+"""Each machine has its own files there."""
+_GENERATED_DIRS: Final = frozenset({"node_modules", "__pycache__"})
+
+
+def format_flags(option: str, paths: Sequence[str]) -> str:
+    return " ".join(f"--{option} {shlex.quote(path)}" for path in paths)
+
+
+class MissingFiles:
+    """The `selection` must be packed. Its excluded and omitted files, and the `covered` paths, are never missing.
+
+    `inputs` are the names of files that only their own items get. `format_option` spells `include` or `exclude`.
+    """
+
+    def __init__(
+        self,
+        selection: Selection,
+        *,
+        covered: Iterable[str] = (),
+        inputs: Collection[str] = (),
+        has_volumes: bool = False,
+        format_option: Callable[[str, Sequence[str]], str] = format_flags,
+    ) -> None:
+        self._selection = selection
+        self._root = selection.root
+        self._covered = [os.path.relpath(path, self._root) for path in covered]
+        self._inputs = inputs
+        self._has_volumes = has_volumes
+        self._format_option = format_option
+
+    @cached_property
+    def _directories(self) -> set[str]:
+        return {".", *list_parents(self._selection.packed)}
+
+    @cached_property
+    def _filled_directories(self) -> set[str]:
+        """Those that have more in the job than a placeholder such as `.gitkeep`."""
+        names = (*self._selection.packed, *self._inputs)
+        return {".", *list_parents(name for name in names if not os.path.basename(name).startswith("."))}
+
+    def refuse(self, mentions: Iterable[Mention]) -> None:
+        """Raise UserError or OSError. One error has the remedy for all files of the project that would be missing."""
+        missing: dict[str, Mention] = {}
+        for mention in dict.fromkeys(mentions):
+            if "\0" in mention.text or len(mention.text) > PATH_CHARS_MAX:
+                continue
+            if mention.text.startswith("/"):
+                self._refuse_project_path(mention)
+            for path in _match(mention):
+                name = os.path.relpath(path, self._root)
+                if is_within(name, [".."]):
+                    self._refuse_outside(path, name, mention)
+                elif self._is_missing(name):
+                    missing.setdefault(name, mention)
+        if missing:
+            raise self._explain(missing)
+
+    def _refuse_project_path(self, mention: Mention) -> None:
+        """The path need not exist, and can reach the project through a link, as `$PWD` can."""
+        path = os.path.normpath(mention.text)
+        for prefix in accumulate(path.split("/"), "{}/{}".format):
+            if prefix and not os.path.exists(prefix):
+                return
+            if prefix and is_within(os.path.realpath(prefix), [str(self._root)]):
+                name = os.path.relpath(os.path.realpath(prefix) + path.removeprefix(prefix), self._root)
+                if self._selection.is_excluded(name) or self._is_generated(name):
+                    return
+                raise UserError(
+                    f"{_describe(mention)} names {mention.text}, but the project has another path in the job",
+                    f"write it as {shlex.quote(self._selection.to_item(name))}",
+                )
+
+    def _refuse_outside(self, path: str, name: str, mention: Mention) -> None:
+        """Each machine may have its own programs and volumes, and a directory such as `/tmp` is only a place."""
+        absolute = os.path.abspath(path)
+        if is_within(absolute, _SYSTEM_DIRS) or self._is_exempt(name) or (self._has_volumes and os.path.isabs(path)):
+            return
+        if os.path.isfile(path):
+            is_input = not (os.path.isabs(path) and os.access(path, os.X_OK))
+        else:
+            is_place = absolute.count("/") == 1 or self._root.is_relative_to(absolute)
+            is_input = not is_place and any(files for _, _, files in os.walk(path))
+        if is_input:
+            exclusion = self._format_option("exclude", [mention.text if mention.is_pattern else glob.escape(path)])
+            raise UserError(
+                f"{_describe(mention)} names {path}, which is outside the project and does not travel",
+                f"copy it into the project; if it is not needed, or the machines have their own, add {exclusion}",
+            )
+
+    def _is_missing(self, name: str) -> bool:
+        path = f"{self._root}/{name}"
+        if name in self._filled_directories if os.path.isdir(path) else self._is_in_tree(name):
+            return False
+        if self._is_exempt(name):
+            return False
+        for prefix in accumulate(name.split("/"), "{}/{}".format):
+            if prefix in self._selection.packed:  # a link, which leads to the same name in the job
+                target = os.path.join(os.path.dirname(prefix), os.readlink(self._root / prefix))
+                return self._is_missing(os.path.normpath(target + name.removeprefix(prefix)))
+        if not os.path.isdir(path):
+            return os.path.isfile(path)
+        return any(not self._is_in_tree(file) and not self._is_exempt(file) for file in self._walk(name))
+
+    def _is_in_tree(self, name: str) -> bool:
+        selection = self._selection
+        return name in selection.packed and (name in selection.followed or not os.path.islink(f"{self._root}/{name}"))
+
+    def _walk(self, name: str) -> Iterator[str]:
+        """A directory that travels with only hidden files, such as `.github`, lacks nothing unless it has others."""
+        for directory, _, files in os.walk(self._root / name):
+            shown = (file for file in files if not file.startswith(".") or name not in self._directories)
+            yield from (os.path.relpath(f"{directory}/{file}", self._root) for file in shown)
+
+    def _is_exempt(self, name: str) -> bool:
+        selection = self._selection
+        if selection.is_excluded(name) or is_within(name, self._covered):
+            return True
+        return selection.is_private_or_output(f"{self._root}/{name}") or self._is_generated(name)
+
+    def _is_generated(self, name: str) -> bool:
+        """A machine installs its own packages."""
+        parts = name.split("/")
+        markers = (f"{self._root}/{prefix}/pyvenv.cfg" for prefix in accumulate(parts, "{}/{}".format))
+        return not _GENERATED_DIRS.isdisjoint(parts) or any(map(os.path.isfile, markers))
+
+    def _explain(self, missing: dict[str, Mention]) -> UserError:
+        """Report secrets first, because `include` is no remedy for them."""
+        selection = self._selection
+        secrets = [name for name in missing if selection.has_secrets(str(self._root / name))]
+        names = secrets or list(missing)
+        paths = [selection.to_item(name) for name in names]
+        remedies = secrets or self._summarize(names)
+        patterns = [selection.to_item(name) for name in remedies]
+        # Without a slash, a pattern of `exclude` would also match in other directories.
+        exact = [glob.escape(path) if os.path.lexists(path) else path for path in patterns]
+        exclusion = self._format_option("exclude", [path if "/" in path else f"./{path}" for path in exact])
+        if secrets:
+            reason = "files of secrets do not travel"
+        elif names[0] in self._inputs:
+            reason = "an item gets only its own input file"
+        else:
+            reason = "ignored files, and links that leave the project, do not travel"
+        remedy = self._format_option("secret-file" if secrets else "include", patterns)
+        return UserError(
+            f"{_describe(missing[names[0]])} names {format_truncated_list(paths)}, but {reason}",
+            f"add {remedy}; if that is not needed, add {exclusion}",
+        )
+
+    def _summarize(self, names: Sequence[str]) -> list[str]:
+        """Replace the names by a directory that stays behind as a whole, or else by patterns, if they are many."""
+        groups: defaultdict[str, list[str]] = defaultdict(list)
+        for name in names:
+            prefixes = accumulate(name.split("/"), "{}/{}".format)
+            groups[next((prefix for prefix in prefixes if prefix not in self._directories), name)].append(name)
+        summary: list[str] = []
+        for group in groups.values():
+            common = os.path.commonpath(group)
+            is_most = len(group) > 1 and len(group) >= min(PATHS_SHOWN_MAX, len(os.listdir(self._root / common)))
+            summary += [common] if is_most else group
+        if len(summary) <= PATHS_SHOWN_MAX:
+            return summary
+        return list(dict.fromkeys(map(self._generalize, summary)))
+
+    def _generalize(self, name: str) -> str:
+        path = Path(name)
+        if not path.suffix or path.name.startswith(".") or os.path.isdir(self._root / name):
+            return name
+        return str(Path(glob.escape(str(path.parent)), f"*{glob.escape(path.suffix)}"))
+
+
+def _match(mention: Mention) -> Iterator[str]:
+    """A word without a slash names no directory: `build` is more often a target of `make`.
+
+    A script can also mean a path next to itself. A pattern is not matched recursively outside the current directory.
+    """
+    text = mention.text
+    for directory in dict.fromkeys(("", os.path.dirname(mention.script))):
+        path = os.path.join(directory, text)
+        paths = [path] if text and os.path.exists(path) else []
+        if mention.is_pattern and not paths and not is_within(text, _SYSTEM_DIRS):
+            pattern = os.path.join(glob.escape(directory), text)
+            paths = list(islice(glob.iglob(pattern, recursive=not text.startswith(("/", ".."))), MATCHES_MAX))
+        yield from sorted(path for path in paths if "/" in text or os.path.isfile(path))
+        if paths:
+            return
+
+
+def _describe(mention: Mention) -> str:
+    return mention.script or "the command"
