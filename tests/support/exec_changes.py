@@ -16,7 +16,6 @@ from coterie.features.exec.receive.changes.received import ItemResult, ReceivedC
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.outcome import deliver_changes
 from coterie.source.extraction import unpack_source
-from coterie.system.wall_clock import unix_ms
 from support.exec_submission import Submitted
 from support.git_repository import ENVIRON
 
@@ -43,7 +42,7 @@ class ChangeRun:
 
     def __init__(self, project: Path, prefix: str = "", options: tuple[str, ...] = (), secrets=()) -> None:
         self._top = Path(tempfile.mkdtemp(dir=project.parent))
-        self.target = ChangeTarget(str(project), prefix, (unix_ms() + 1) * 1_000_000, self._top.name)
+        self.target = ChangeTarget(str(project), prefix, first_run=self._top.name)
         with chdir(project):
             submitted = Submitted([*(("--branch", prefix) if prefix else ("--apply",)), *options, "true"])
         self._artifacts = submitted.artifacts
@@ -65,7 +64,7 @@ class ChangeRun:
         self.changes.append((self._tree.top / scan.entries[-1].name).read_bytes() if scan.entries else None)
         return output
 
-    def deliver(self, failed: tuple[int, ...] = ()) -> bool:
+    def deliver(self, failed: tuple[int, ...] = (), force: bool = False) -> bool:
         scratch = Path(tempfile.mkdtemp(dir=self._top))
         received = ReceivedChanges(self.target, scratch)
         for number, change in enumerate(self.changes, 1):
@@ -75,4 +74,4 @@ class ChangeRun:
         client = Mock()
         client.artifacts.return_value = {"artifacts": [{"name": name} for name in self._artifacts]}
         client.artifact = lambda _, name: [self._artifacts[name]]
-        return deliver_changes(received, Delivery(client, "run", set(), Mock(), Mock(), scratch))
+        return deliver_changes(received, Delivery(client, "run", set(), Mock(force=force), Mock(), scratch))

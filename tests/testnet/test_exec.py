@@ -73,11 +73,12 @@ def test_files_travel_with_their_items_and_come_back_only_where_they_are_asked_f
     assert (other.tree / "out" / "b c").read_text() == "b c.pngmodel"
 
 
-@pytest.mark.parametrize(("options", "second"), [((), b"seed+"), (("--name", "seeded"), b"seed++")])
+@pytest.mark.parametrize(("options", "second"), [((), b"local+"), (("--name", "seeded"), b"seed++")])
 def test_only_a_new_state_is_seeded(user, options, second: bytes) -> None:
     user.write("data/file", "seed")
     arguments = (*options, "--state", "data", "--", "sh", "-c", "printf + >>data/file; cat data/file")
     assert user.run(*arguments)[0] == b"seed+"
+    user.write("data/file", "local")
     assert user.run(*arguments)[0] == second
 
 
@@ -86,7 +87,7 @@ def test_a_failure_says_what_it_has_replaced_and_notifies_nobody(user) -> None:
     stderr = user.run("--output", "out", "sh", "-c", "false >out/model", code=1)[1]
     assert "has replaced out/model" in stderr
     assert user.daemon.client.run(find_run(stderr))["is_trial"]
-    user.run("--resume", good)
+    user.run("--resume", good, "--force")
     assert (user.tree / "out" / "model").read_text() == "good\n"
 
 
@@ -159,7 +160,7 @@ def test_files_that_do_not_come_back_are_named(user) -> None:
     options = ("--state", "data", "--output", "out", "--setup", "touch made")
     stderr = user.run(*options, "touch", "data/kept", "out/kept", "lost.csv")[1]
     assert "do not come back: lost.csv;" in stderr
-    assert "add --output data to get it back, or --name" in stderr
+    assert (user.tree / "data" / "kept").exists()
     assert "lost.csv" in user.read()[1]
 
 

@@ -141,7 +141,7 @@ def test_the_output_starts_over_with_a_removed_state(user) -> None:
     assert user.run("--resume", run)[0] == b"1\n"
 
 
-def test_a_command_warns_at_its_end_if_its_state_was_rolled_back(user) -> None:
+def test_a_command_fails_at_its_end_if_its_state_was_rolled_back(user) -> None:
     gate = user.home / "gate"
     options = ("--state", "data", "--name", "rolled-back", "sh", "-c")
     user.run(*options, "touch data/rows")
@@ -149,9 +149,9 @@ def test_a_command_warns_at_its_end_if_its_state_was_rolled_back(user) -> None:
     run = find_run(user.run("--resume", run, code=1)[1])
     assert user.daemon.run_command("state", "upload", "rolled-back", "--version", "1").code == 0
     gate.touch()
-    stdout, stderr = user.run("--resume", run)
+    stdout, stderr = user.run("--resume", run, code=1)
     assert stdout == b"1\n2\n1\n"
-    assert "rows may be repeated or missing" in stderr.splitlines()[-1]
+    assert "error: rows may be repeated or missing" in stderr
 
 
 def test_the_state_can_be_inside_the_output(user, state) -> None:
@@ -185,7 +185,8 @@ database.close()
 
 def test_the_journal_of_an_earlier_delivery_does_not_roll_a_database_back(user) -> None:
     run = find_run(user.run("--state", "data", "--output", "data", sys.executable, "-c", INSERTER, code=3)[1])
-    assert "rows.db-wal.stale-" in user.run("--resume", run)[1]
+    user.run("--resume", run)
+    assert os.listdir(user.tree / "data") == ["rows.db"]
     with closing(sqlite3.connect(user.tree / "data" / "rows.db")) as database:
         assert database.execute("SELECT count(*) FROM rows").fetchone() == (2,)
 

@@ -29,7 +29,7 @@ _failed_option = single_option(
 _done_option = single_option(
     "--done", type=_PATH, metavar="FILE", help="Record the delivered items there, and skip those that it has."
 )
-_force_option = click.option("--force", is_flag=True, help="Replace output files that were changed locally.")
+_force_option = click.option("--force", is_flag=True, help="Replace local files that the command has not seen.")
 _apply_option = click.option("--apply", is_flag=True, help="Apply what the command changes to your working tree.")
 _branch_option = single_option("--branch", metavar="PREFIX", help="Commit each item's change to the branch PREFIX/N.")
 _unordered_option = click.option("--unordered", is_flag=True, help="Print the items' output as they finish.")
@@ -103,7 +103,7 @@ class _ExecCommand(click.Command):
 @click.option("--include", multiple=True, metavar="PATTERN", help="Also send these files, which Git ignores.")
 @click.option("--exclude", multiple=True, metavar="PATTERN", help="Leave these files out of the source tree.")
 @click.option("--stdin", is_flag=True, help="Send standard input to the command.")
-@single_option("--state", metavar="DIR", help="Save this directory until the command succeeds, to continue from.")
+@single_option("--state", metavar="DIR", help="Save this directory to continue from. Without --name, it comes back.")
 @single_option("--name", metavar="NAME", help="Name the run, and pass its --state to the next one.")
 @single_option("--cron", metavar="SCHEDULE", help="Run it on this schedule, in UTC. Needs --name.")
 @single_option(

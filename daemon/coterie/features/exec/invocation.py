@@ -12,6 +12,7 @@ STEP: Final = "command"
 """The ID of the only job, or of the map."""
 INVOCATION_VARIABLE: Final = "COTERIE_EXEC"
 SEED_ARTIFACT: Final = "command.seed"
+OUTPUT_SEED_ARTIFACT: Final = "command.output-seed"
 STDIN_ARTIFACT: Final = "command.stdin"
 BASE_ARTIFACT: Final = "command.base"
 CHANGE_FILE: Final = ".coterie-change.zip"
@@ -53,6 +54,10 @@ class Invocation(NamedTuple):
     has_repository: bool = False
     secrets: Sequence[str] = ()
     """The variables whose values a change must not add."""
+    has_baseline: bool = False
+    """Whether the result says what the output directories had at the start. Lists and schedules have none."""
+    has_output_seed: bool = False
+    is_state_named: bool = False
     can_add: bool = False
     has_basic_placeholders: bool = False
     """Whether `{#}` and `{//}` are text, as in a schedule that was converted from batches."""

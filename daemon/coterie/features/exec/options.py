@@ -4,7 +4,7 @@ import hashlib
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fractions import Fraction
 from functools import partial
 from pathlib import Path, PurePosixPath
@@ -102,7 +102,10 @@ class Options:
             "chunk_size": ChunkSize.parse,
         }
         parsed = {name: parse(values[name]) for name, parse in parsers.items() if values[name] is not None}
-        return cls(**{**values, **parsed})
+        options = cls(**{**values, **parsed})
+        if options.state and not options.name:  # nothing else would keep it after the command has succeeded
+            return replace(options, outputs=parse_outputs((*options.outputs, options.state)))
+        return options
 
     @property
     def item_options(self) -> list[str]:

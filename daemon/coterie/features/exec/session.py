@@ -33,7 +33,6 @@ from coterie.features.exec.receive.watching import (
     wait_until_stopped,
 )
 from coterie.features.exec.send.independence import secure_inputs
-from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
@@ -67,7 +66,6 @@ class Session:
     def _submit(self, options: Options) -> int:
         from coterie.features.exec.send.submission import Submission
 
-        submitted_ns = unix_ms() * 1_000_000
         done = self.delivery.done
         if self.delivery.list_options and not options.has_items:
             problem = f"{self.delivery.list_options} cannot be used to wait for one command"
@@ -99,7 +97,7 @@ class Session:
             write_record(f"run {run['run']}", self.delivery.destination)
         target = self.delivery.change_target
         if target is not None:
-            target = target._replace(submitted_ns=submitted_ns, first_run=run["run"])
+            target = target._replace(first_run=run["run"])
             write_record(f"changes {run['run']}", target)
         state_name = options.name if options.state else None
         if self.detach:
@@ -240,18 +238,14 @@ class Session:
 
     def _find_target(self, found: "ExecRunDocument") -> "ChangeTarget | None":
         named = self.delivery.change_target
-        named = named and named._replace(first_run=found["first_run"], repeats=True)
+        if named is not None:
+            return named._replace(first_run=found["first_run"], repeats=True)
         record = read_record(f"changes {found['first_run']}") if found["is_own"] else None
         if record is None:
-            return named
+            return None
         from coterie.features.exec.changes.target import ChangeTarget
 
-        recorded = ChangeTarget(*record)
-        if named is None:
-            return recorded
-        if named.root == recorded.root:
-            return named._replace(submitted_ns=recorded.submitted_ns)
-        return named
+        return ChangeTarget(*record)
 
     def _find_destination(self, found: "ExecRunDocument") -> Destination:
         if self.delivery.destination.outputs or not found["is_own"]:

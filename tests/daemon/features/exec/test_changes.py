@@ -187,16 +187,57 @@ def test_only_what_git_cannot_restore_is_copied(project, state, capsys) -> None:
     assert str(originals) in capsys.readouterr().err
 
 
-def test_ignored_files_come_back_only_beside_the_input(project, capsys) -> None:
-    shell(project, "echo '*.gz' >.gitignore; echo ignored/ >>.git/info/exclude; echo x >x.html; echo old >x.html.gz")
+def test_without_a_deletion_ignored_files_come_back_only_beside_the_input(project, capsys) -> None:
+    shell(project, "echo '*.gz' >.gitignore; echo ignored/ >>.git/info/exclude; echo x >x.html")
     run = ChangeRun(project)
-    run.target = run.target._replace(submitted_ns=(project / "x.html.gz").stat().st_ctime_ns + 1)
-    run.run("gzip x.html; gzip -k a; mkdir ignored __pycache__; mv b ignored/; touch __pycache__/m.pyc", "x.html")
+    run.run("gzip -k x.html a; mkdir ignored __pycache__; cp b ignored/; touch __pycache__/m.pyc", "x.html")
     assert run.deliver()
-    assert shell(project, "ls; zcat x.html.gz") == "a\nd\nlink\nx.html.gz\nx\n"
-    messages = capsys.readouterr().err
-    assert "files stayed behind: a.gz and ignored/b\n" in messages
-    assert "did not see the ignored files that it has replaced: x.html.gz" in messages
+    assert shell(project, "ls; zcat x.html.gz") == "a\nb\nd\nlink\nx.html\nx.html.gz\nx\n"
+    assert "files stayed behind: a.gz and ignored/b\n" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "gzip -n b",
+        "mkdir build; mv b build/",
+        "tar --remove-files -cf d.tar --mtime=@0 d",
+        "cat b >>sent.log; rm b",
+        "gzip -n sent.log",
+    ],
+)
+def test_a_change_that_deletes_a_file_has_its_ignored_files(project, script: str) -> None:
+    shell(project, "printf '%s\\n' '*.gz' '*.tar' '*.log' build node_modules env .tool >.gitignore; echo 1 >sent.log")
+    local = copy_project(project, "local")
+    shell(local, script)
+    run = ChangeRun(project, options=("--include", "sent.log"))
+    run.run(f"{script}; mkdir node_modules env .tool; touch node_modules/a env/pyvenv.cfg env/a .tool/a")
+    assert run.deliver()
+    assert describe_tree(project) == describe_tree(local)
+
+
+def test_an_ignored_file_that_the_command_has_not_seen_is_replaced_only_by_force(project, state, capsys) -> None:
+    shell(project, "echo '*.gz' >.gitignore; echo old >b.gz")
+    before = describe_tree(project)
+    run = ChangeRun(project)
+    run.run("gzip b")
+    assert not run.deliver()
+    assert describe_tree(project) == before
+    assert "b.gz exists here, and did not travel" in capsys.readouterr().err
+    assert run.deliver(force=True)
+    assert shell(project, "zcat b.gz") == "two\n"
+    assert [path.read_text() for path in state.rglob("originals-*/b.gz")] == ["old\n"]
+
+
+def test_a_branch_that_lacks_the_ignored_part_of_its_change_fails(project, state, capsys) -> None:
+    shell(project, f"echo '*.gz' >.gitignore; {COMMIT}")
+    run = ChangeRun(project, "fix")
+    run.run("gzip b")
+    assert not run.deliver()
+    assert "a branch cannot have b.gz" in capsys.readouterr().err
+    assert shell(project, "git diff --name-status HEAD fix/1") == "D\tb\n"
+    shell(project, f"git apply {next(state.rglob('1.patch'))}")
+    assert shell(project, "zcat b.gz") == "two\n"
 
 
 @pytest.mark.parametrize(

@@ -169,11 +169,11 @@ def test_a_missing_output_is_saved_as_empty_but_a_missing_state_is_not(project, 
     assert (project / "out").is_dir()
 
 
-def test_a_seed_with_secrets_is_named(project, capsys) -> None:
+def test_a_seed_with_secrets_is_refused(project) -> None:
     (project / "data" / "sub").mkdir(parents=True)
     (project / "data" / "sub" / ".env").write_text("KEY=1")
-    Submitted(["--state", "data", "true"])
-    assert "including data/sub/.env" in capsys.readouterr().err
+    with pytest.raises(UserError, match=r"including data/sub/\.env"):
+        Submitted(["--state", "data", "true"])
 
 
 @pytest.mark.parametrize("pattern", ["link/", "link/**"])

@@ -22,7 +22,7 @@ class ChangeTarget(NamedTuple):
     prefix: str
     """That of `--branch`, or empty for `--apply`."""
     submitted_ns: int = 0
-    """When this machine has read the files, or 0 if that is unknown."""
+    """Unused. It keeps its place, because the records of runs store these fields in order."""
     first_run: str = ""
     repeats: bool = False
     """Whether to apply again what an earlier delivery has applied. The user may have undone that on purpose."""

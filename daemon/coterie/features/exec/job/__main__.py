@@ -1,4 +1,4 @@
-"""Usage: python -m coterie.features.exec.job (seed | seed-tree | single | store | executor)
+"""Usage: python -m coterie.features.exec.job (seed | seed-tree | seed-outputs | single | store | executor)
 
 Each role imports only what it needs, because a single command waits for this program to start.
 """
@@ -35,11 +35,15 @@ def _run_role(arguments: list[str]) -> int:
             from coterie.features.exec.job.files import seed_state
 
             seed_state(invocation)
+        case ["seed-outputs"]:
+            from coterie.features.exec.job.output_seed import seed_outputs
+
+            seed_outputs(invocation, temporary)
         case ["store"]:
             from coterie.features.exec.job.saved_capture import SavedCapture
             from coterie.features.exec.job.single import store_output
 
-            store_output(invocation, SavedCapture(temporary).list_segments())
+            store_output(invocation, temporary, SavedCapture(temporary).list_segments())
         case _:
             return _run_single(Launcher(invocation), temporary, output)
     return 0

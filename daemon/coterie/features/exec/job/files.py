@@ -9,6 +9,7 @@ from typing import Final
 from zipfile import ZipFile, ZipInfo
 
 from coterie.features.exec.artifact_parts import create_in_parts, fetch_whole
+from coterie.features.exec.baseline import BASELINE_MEMBER, Baseline
 from coterie.features.exec.invocation import (
     SEED_ARTIFACT,
     SINGLE_ARTIFACT,
@@ -17,6 +18,7 @@ from coterie.features.exec.invocation import (
     STDOUT_MEMBER,
     Invocation,
 )
+from coterie.features.exec.job.output_seed import is_deleted, omit_seeded_links, read_stamps
 from coterie.formats.file_archive import (
     CHUNK_BYTES,
     Scan,
@@ -56,21 +58,28 @@ def seed_state(invocation: Invocation) -> None:
     path.unlink()
 
 
-def store_result(invocation: Invocation, stdout_parts: Sequence[Path], scan: Scan | None) -> None:
+def store_result(invocation: Invocation, temporary: Path, stdout_parts: Sequence[Path], scan: Scan | None) -> None:
     """Store one command's standard output and all the files that can be returned. Then raise UserError for the rest."""
     directory = Path(invocation.directory)
-    scan = scan or scan_outputs(directory, invocation.outputs)
+    stamps = read_stamps(temporary)
+    scan = omit_seeded_links(scan or scan_outputs(directory, invocation.outputs), directory, stamps)
     problems = scan.problems
     part_bytes = ask_runner("blob-bytes-max")
     with create_in_parts(SINGLE_ARTIFACT, "the output", part_bytes, choose_exchange_path, _store_part) as archive:
         stdout = ZipInfo(STDOUT_MEMBER, time.gmtime()[:6])
         stdout.external_attr = (stat.S_IFREG | 0o600) << 16
         add_member(archive, stdout, _read_all(stdout_parts), sum(part.stat().st_size for part in stdout_parts))
+        stored: set[str] = set()
         for entry in scan.entries:
             try:
                 add_file(archive, directory, entry)
+                stored.add(entry.name)
             except UnreadableContent as error:
                 problems.append(describe_unreturned(entry.name, str(error)))
+        if invocation.has_baseline:  # a file that is not returned must not seem deleted
+            stamps = {name: stamp for name, stamp in stamps.items() if name in stored or is_deleted(directory / name)}
+            baseline = Baseline(stamps, invocation.state if invocation.is_state_named else "").encode()
+            add_member(archive, ZipInfo(BASELINE_MEMBER), iter([baseline]), len(baseline))
     if problems:
         shown = problems[:PROBLEMS_SHOWN_MAX]
         if len(problems) > len(shown):

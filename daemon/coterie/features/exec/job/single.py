@@ -26,6 +26,10 @@ if TYPE_CHECKING:
     from coterie.tries.clean_tree import CleanTree
 
 _STOPPED: Final = Exit(1, "")
+_MISMATCH: Final = (
+    "rows may be repeated or missing, because the command continued from another version of the state than its "
+    "earlier output belongs to, as after a rollback, an upload or another run"
+)
 
 _RunTry = Callable[[int, Path], Exit]
 """Runs the command, given the number of the try and its standard input."""
@@ -62,17 +66,25 @@ class SingleCommand:
         for name in self._invocation.outputs:
             (self._launcher.directory / name).mkdir(parents=True, exist_ok=True)
 
-    def _empty_outputs(self) -> None:
+    def _seed_outputs(self) -> None:
+        if self._invocation.has_output_seed:
+            from coterie.features.exec.job.output_seed import seed_outputs  # slow to import
+
+            seed_outputs(self._invocation, self._temporary)
+
+    def _reset_outputs(self) -> None:
         from coterie.sandbox.untrusted_files import remove_tree  # slow to import
 
         for name in self._invocation.outputs:
             remove_tree(self._launcher.directory / name)
         self._create_outputs()
+        self._seed_outputs()
 
     def _run_without_state(self) -> Exit:
         tries = self._temporary / TRIES_DIR
         tries.mkdir()
         stdout = tries / "1"
+        self._seed_outputs()
 
         def run_try(number: int, stdin: Path) -> Exit:
             nonlocal stdout
@@ -82,14 +94,14 @@ class SingleCommand:
                 if self._tree is not None:
                     self._tree.reset()
                 if not self._has_unknown_state:
-                    self._empty_outputs()
+                    self._reset_outputs()
             with stdout.open("wb") as file:
                 return self._launcher.run(self._invocation.arguments, FileCapture(file), stdin)
 
         ended = self._set_up_and_run(run_try)
         if not self._launcher.is_stopping:
             scan = self._tracker.collect(self._tree) if self._tracker and self._tree else None
-            store_output(self._invocation, [stdout], scan)
+            store_output(self._invocation, self._temporary, [stdout], scan)
         return ended
 
     def _run_with_state(self) -> Exit:
@@ -100,17 +112,16 @@ class SingleCommand:
             write_outputs(self._output, {CLEAN_EXIT_OUTPUT: "true"})
         if self._launcher.is_stopping:  # the second save must not wait. After a cancellation, the next step stores
             return ended
-        store_output(self._invocation, capture.list_segments())
+        store_output(self._invocation, self._temporary, capture.list_segments())
         if capture.has(Marker.INCOMPLETE):
             raise UserError(
                 "the output is incomplete: the state has continued, but the output that was saved with it is lost",
                 "to repeat that work, roll back with `coterie state upload NAME --version N`, and start a new run",
             )
         if capture.has(Marker.MISMATCHED):
-            self._warnings.append(
-                "check the output: rows may be repeated or missing, because the command continued from another version "
-                "of the state than its earlier output belongs to, as after a rollback, an upload or another run"
-            )
+            if self._invocation.version >= 3 and not ended.code:
+                raise UserError(_MISMATCH, "check the output, which is delivered all the same, or start a new run")
+            self._warnings.append(f"check the output: {_MISMATCH}")
         if capture.has(Marker.UNCLEAN):
             self._warnings.append(f"check the results: the command continued after an unclean stop, {UNCLEAN_RISK}")
         return ended
@@ -174,9 +185,11 @@ class SingleCommand:
         return _STOPPED
 
 
-def store_output(invocation: Invocation, stdout_parts: Sequence[Path], scan: "Scan | None" = None) -> None:
+def store_output(
+    invocation: Invocation, temporary: Path, stdout_parts: Sequence[Path], scan: "Scan | None" = None
+) -> None:
     """`scan` replaces the files of the output directories."""
     if scan or invocation.outputs or any(part.stat().st_size for part in stdout_parts):
         from coterie.features.exec.job.files import store_result  # slow to import
 
-        store_result(invocation, stdout_parts, scan)
+        store_result(invocation, temporary, stdout_parts, scan)

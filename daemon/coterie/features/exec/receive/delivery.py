@@ -10,9 +10,11 @@ from zipfile import BadZipFile, ZipFile
 
 from coterie.client.calls.client import Client
 from coterie.features.exec.artifact_parts import fetch_whole
+from coterie.features.exec.baseline import BASELINE_MEMBER
 from coterie.features.exec.invocation import STDOUT_MEMBER
 from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.features.exec.receive.output_merge import MergeOptions, OutputMerge
 from coterie.formats.file_archive import CHUNK_BYTES
 from coterie_protocols.errors import BadMessage, UserError
 
@@ -35,6 +37,8 @@ class Delivery:
     files: LocalFiles
     stdout: StandardOutput
     scratch: Path
+    merge: MergeOptions | None = None
+    """For one command whose files are wanted."""
 
     @contextmanager
     def open(self) -> Generator[None]:
@@ -59,7 +63,10 @@ class Delivery:
     def unpack(self, artifact: str, owner: int, write_stdout: Callable[[bytes], object]) -> None:
         path = fetch_whole(artifact, self.download)
         with ZipFile(path) as archive, archive.open(STDOUT_MEMBER) as data:
-            self.files.extract(archive, owner)
+            merged: set[str] = set()
+            if self.merge is not None and BASELINE_MEMBER in archive.NameToInfo:
+                merged = OutputMerge(archive, self.merge, self.files.notes).deliver()
+            self.files.extract(archive, owner, merged)
             while chunk := data.read(CHUNK_BYTES):
                 write_stdout(chunk)
         path.unlink()

@@ -3,7 +3,7 @@
 import hashlib
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
@@ -43,6 +43,8 @@ class DeliveryNotes:
     problems: Notes = field(default_factory=Notes)
     changed: Notes = field(default_factory=Notes)
     """The files that need `force`."""
+    conflicts: Notes = field(default_factory=Notes)
+    """The files that need `force`, and until then hold back all that one command has changed."""
     replaced: Notes = field(default_factory=Notes)
     unnamed: Notes = field(default_factory=Notes)
     """The files outside the named directories."""
@@ -78,7 +80,7 @@ class LocalFiles:
         destination = destination or Destination(".", ())
         self._top = Path(destination.directory)
         self._outputs = [path for path in destination.outputs if not os.path.isabs(path)]
-        self._force = force
+        self.force = force
         self._committed = CommittedFiles()
         self._open_log: DeliveryLog | None = None
         self._draft = f".coterie-{os.urandom(8).hex()}"
@@ -108,10 +110,12 @@ class LocalFiles:
                     os.unlink(draft.name, dir_fd=parent)
         return self._open_log
 
-    def extract(self, archive: ZipFile, owner: int) -> list[str]:
+    def extract(self, archive: ZipFile, owner: int, skipped: Container[str] = ()) -> list[str]:
         """Return the names that the files have here, without the directories."""
         names: list[str] = []
         for entry, info in iter_entries(archive):
+            if entry.name in skipped:
+                continue
             with archive.open(info) as content:
                 name = self.write(entry, content, owner)
             if not entry.is_directory and name != CHANGE_FILE:
@@ -193,7 +197,7 @@ class LocalFiles:
                 return
             mode = os.fstat(directory).st_mode
             if not mode & stat.S_IWUSR:
-                if not self._force and self._log.find(name).digest != _DIRECTORY:  # the user has protected it
+                if not self.force and self._log.find(name).digest != _DIRECTORY:  # the user has protected it
                     return
                 os.fchmod(directory, stat.S_IMODE(mode) | stat.S_IWUSR)
         if not entry.mode & stat.S_IWUSR:
@@ -235,7 +239,7 @@ class LocalFiles:
         if is_replacing and (not self._may_replace(name, existing, earlier) or self._has_local_log(parent, path)):
             self.notes.changed.add(name)
             return
-        if is_replacing and not self._force and (rival := self._find_rival(self._top / name)):
+        if is_replacing and not self.force and (rival := self._find_rival(self._top / name)):
             self.notes.problems.add(f"{name} was kept, because it is the result of {rival}; to replace it, add --force")
             return
         has_old_journal = earlier.has_old_journal or (is_replacing and bool(self._list_journals(name)))
@@ -250,7 +254,7 @@ class LocalFiles:
             self._log.record(name, Delivered(digest, "", has_old_journal))
 
     def _may_replace(self, name: str, digest: str, earlier: Delivered) -> bool:
-        return self._force or digest in (earlier.digest, earlier.previous) or self._committed.contains(self._top / name)
+        return self.force or digest in (earlier.digest, earlier.previous) or self._committed.contains(self._top / name)
 
     def _has_local_log(self, parent: int, path: PurePosixPath) -> bool:
         """A committed change to a database can be only in its write-ahead log. A reader leaves that file empty."""

@@ -79,15 +79,20 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         if artifacts:
             from coterie.features.exec.receive.delivery import Delivery
             from coterie.features.exec.receive.local_files import LocalFiles
+            from coterie.features.exec.receive.output_merge import MergeOptions
 
             changes = ReceivedChanges(options.change_target, scratch)
             files = LocalFiles(options.destination if options.writes_files else None, options.force, changes)
-            delivery = Delivery(client, run["run"], artifacts, files, shown.stdout, scratch)
+            merge = None
+            if options.writes_files:
+                merge = MergeOptions(options.destination, options.first_run, options.force, run["status"] != "success")
+            delivery = Delivery(client, run["run"], artifacts, files, shown.stdout, scratch, merge)
             failures = _deliver(delivery, shown)
             has_all_files = report_files(files.notes, run)
             changes.add_result(_describe_result(run))
-            with delivery.open():
-                has_all_files &= deliver_changes(changes, delivery)
+            if not files.notes.conflicts:  # the change may delete a file that the command has moved to its output
+                with delivery.open():
+                    has_all_files &= deliver_changes(changes, delivery)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
@@ -135,8 +140,8 @@ def report_files(files: "DeliveryNotes", run: "RunDocument") -> bool:
     has_failed = run["status"] != "success"
     output = format_output(run["run"])
     if files.replaced and has_failed:
-        print_message(f"warning: the run did not succeed, but has replaced {_format_notes(files.replaced)}")
-        print_message("hint: to get an earlier run's files back, find it in `coterie list`, and use `coterie output`")
+        print_message(f"the run did not succeed, but has replaced {_format_notes(files.replaced)}")
+        print_message("hint: to get an earlier run's files back, find it in `coterie list`: coterie output RUN --force")
     if files.stale_journals:
         print_message(f"the journals of replaced databases were renamed: {_format_notes(files.stale_journals)}")
     if files.without_metadata:
@@ -144,10 +149,15 @@ def report_files(files: "DeliveryNotes", run: "RunDocument") -> bool:
     if files.changed:
         print_message(f"error: files that were changed locally were kept: {_format_notes(files.changed)}")
         print_message(f"hint: to replace them, run: {output} --force")
+    if files.conflicts:
+        names = _format_notes(files.conflicts)
+        print_message(f"error: no file was written, because the command has not seen what is here in {names}")
+        print_message(f"hint: the result is kept with the run; to replace those files, run: {output} --force")
+        print_message(f"hint: to compare first, run this in another directory: {output} --output DIR")
     if files.unnamed:
         print_message(f"error: files outside the --output directories were not written: {_format_notes(files.unnamed)}")
         print_message(f"hint: to get them, name the directory in their paths: {output} --output DIR")
-    return not (files.problems or files.changed or files.unnamed)
+    return not (files.problems or files.changed or files.conflicts or files.unnamed)
 
 
 def _report_failures(run: "RunDocument", failures: "Sequence[Failure]") -> None:

@@ -17,11 +17,7 @@ from coterie.features.exec.invocation import (
 )
 from coterie.features.exec.options import Options, name_output
 from coterie.features.exec.placeholders import ItemKind, Template
-from coterie.features.exec.send.initial_state import (
-    seed_named_state,
-    warn_about_discarded_state,
-    warn_about_private_seed,
-)
+from coterie.features.exec.send.initial_state import refuse_private_seed, seed_named_state
 from coterie.features.exec.send.item_selection import select_items, warn_about_missing_hosts
 from coterie.features.exec.send.lists.chunks import Chunks
 from coterie.features.exec.send.lists.input_files import InputFiles
@@ -49,6 +45,7 @@ if TYPE_CHECKING:
     from coterie.features.exec.local.done_file import DoneFile
     from coterie.features.exec.send.lists.inputs import InputPacker
     from coterie.features.exec.send.lists.unfinished import Unfinished
+    from coterie.features.exec.send.output_seed import OutputSeed
     from coterie.lists.pilots import Fleet
     from coterie.lists.plan import Plan
 
@@ -91,7 +88,7 @@ class Submission:
             raise UserError("a schedule cannot have files outside the project", "copy them in, or use a volume")
         if self._files.outside and options.change_option:
             raise UserError(f"{options.change_option} cannot change files outside the project", "use --output")
-        warn_about_discarded_state(options)
+        self._output_seed = self._select_output_seed()
         if options.host_rate:
             warn_about_missing_hosts(self.items)
         self._unfinished = self._select_unfinished()
@@ -100,6 +97,17 @@ class Submission:
         self._builder = WorkflowBuilder(
             self._build_invocation(secrets), labels, secrets, options.name or "", _read_crons(options), project
         )
+
+    def _select_output_seed(self) -> "OutputSeed | None":
+        """The runs of a schedule start empty, because today's files would be outdated by then."""
+        options = self._options
+        if not options.outputs or options.has_items or options.cron:
+            return None
+        from coterie.features.exec.send.output_seed import OutputSeed  # slow to import
+
+        seed = OutputSeed(options, self._tree)
+        self._tree.seeded = seed.directories
+        return seed
 
     def _select_unfinished(self) -> "Unfinished | None":
         """A schedule gets all items with their keys, because each of its runs selects for itself."""
@@ -156,6 +164,9 @@ class Submission:
             has_requirements=self._requirements is not None,
             has_changes=bool(options.change_option),
             has_repository=self._has_repository,
+            has_baseline=self._output_seed is not None,
+            has_output_seed=bool(self._output_seed and self._output_seed.members),
+            is_state_named=bool(options.state and options.name),
             can_add=options.can_add,
             secrets=secrets if options.change_option else (),
         )
@@ -247,6 +258,8 @@ class Submission:
 
     def _upload_seed(self) -> str:
         """Return the workflow."""
+        if self._output_seed and self._output_seed.members:
+            self._output_seed.upload(self._uploads)
         state = self._options.state
         if not state:
             return self._builder.build_single("", has_seed=False)
@@ -259,7 +272,7 @@ class Submission:
         elif has_seed:
             from coterie.features.exec.seed import pack_seed  # slow to import
 
-            warn_about_private_seed(directory)
+            refuse_private_seed(directory)
             pack_seed(directory, self._uploads.archive)
             self._uploads.add_artifact(SEED_ARTIFACT, self._uploads.archive)
         return text

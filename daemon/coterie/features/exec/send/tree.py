@@ -44,12 +44,15 @@ class LocalTree:
             raise UserError(f"every machine would get all of {self.root}", "run this in the command's own directory")
         self._data_dirs = DataDirectories(self.root)
         self._excluded = excluded
+        self._used_patterns: set[str] = set()
         self._secret_files = secret_files
         self._outputs = [os.path.relpath(path, self.root) for path in outputs]
         self._states = [self.to_name(state)] if state else []
         self.omitted = [*self._outputs, *self._states]
         if record is not None:
             self.omitted += (os.path.relpath(path, self.root) for path in (record, record.resolve()))
+        self.seeded: Sequence[str] = ()
+        """The output directories that start with their local files."""
         self._requested: set[str] = set()
         """The files that the user has named one by one. They travel even if they look like files of secrets."""
         self.packed: Collection[str] = ()
@@ -62,6 +65,12 @@ class LocalTree:
         """Return whether a file never travels with the others, wherever it is."""
         name = os.path.relpath(path, self.root)
         return is_within(name, self.omitted) or is_in_git(Path(name)) or self._data_dirs.contains(name)
+
+    def is_withheld(self, name: str) -> bool:
+        """Return whether a file of an output directory stays here."""
+        if is_in_git(Path(name)) or self._data_dirs.contains(name):
+            return True
+        return any(self._match_excluded(pattern, [name]) for pattern in self._excluded)
 
     def to_name(self, path: str) -> str:
         name = os.path.relpath(path, self.root)
@@ -131,6 +140,8 @@ class LocalTree:
         names -= {name for name in names if name.endswith(".done") and _is_record(self.root / name)}
         for pattern in self._excluded:
             names -= self._match_excluded(pattern, sources)
+            if pattern not in self._used_patterns:
+                print_message(f"warning: --exclude {pattern!r} matches no file of the source tree")
         # A link among the parents of a separate file would stand where its directory must be.
         directories = set(map(os.path.dirname, (*added, *removed)))
         parents = directories.union(str(parent) for name in directories for parent in Path(name).parents)
@@ -164,14 +175,14 @@ class LocalTree:
 
     def _match_excluded(self, pattern: str, names: Iterable[str]) -> set[str]:
         """As in .gitignore, a pattern without a slash matches at any depth, and a directory stands for its files."""
-        pattern = pattern.rstrip("/").removeprefix("**/")
-        if "/" in pattern:
-            pattern = os.path.relpath(pattern, self.root)
-            matches = {name for name in names if fnmatchcase(name, pattern) or fnmatchcase(name, f"{pattern}/*")}
+        text = pattern.rstrip("/").removeprefix("**/")
+        if "/" in text:
+            text = os.path.relpath(text, self.root)
+            matches = {name for name in names if fnmatchcase(name, text) or fnmatchcase(name, f"{text}/*")}
         else:
-            matches = {name for name in names if any(fnmatchcase(part, pattern) for part in name.split("/"))}
-        if not matches:
-            print_message(f"warning: --exclude {pattern!r} matches no file of the source tree")
+            matches = {name for name in names if any(fnmatchcase(part, text) for part in name.split("/"))}
+        if matches:
+            self._used_patterns.add(pattern)
         return matches
 
     def _explain_size(self, names: Collection[str], bytes_max: int) -> UserError:
@@ -200,8 +211,9 @@ class LocalTree:
 
     def _warn_about_hidden_files(self, omitted: Collection[str]) -> None:
         """The results of earlier runs count only once Git tracks them. The files of a state travel separately."""
+        sent = [*self._states, *self.seeded]
         for output in self._outputs:
-            hidden = {name for name in omitted if is_within(name, [output]) and not is_within(name, self._states)}
+            hidden = {name for name in omitted if is_within(name, [output]) and not is_within(name, sent)}
             if hidden:
                 hidden -= self._find_untracked_results(output)
             if hidden:

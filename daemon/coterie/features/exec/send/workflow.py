@@ -51,6 +51,8 @@ class WorkflowBuilder:
         steps: list[object] = [CHECKOUT, PREPARE_ENGINE]
         if has_seed:  # first, so that a restored save replaces it, and no save has a part of it
             steps.append(self._build_step("Seed the state", "seed-tree"))
+        if state and self.invocation.has_baseline and (has_seed or self.invocation.has_output_seed):
+            steps.append(self._build_step("Seed the output", "seed-outputs"))  # a restored save replaces this too
         if state:
             steps.append(self._build_state_step(state))
         steps.append(self.build_command("single"))

@@ -73,7 +73,7 @@ class ChangeTracker:
         directory = tree.top / self._invocation.directory
         scan = scan_outputs(directory, self._invocation.outputs)
         try:
-            change = self._find_change(tree, item)
+            change, _ = self.find_change(tree, item)
             if any(change):
                 self._refuse_secrets(change, tree.top, item)
                 scan.entries.append(self._write(change, tree.top, item, directory / CHANGE_FILE))
@@ -93,19 +93,24 @@ class ChangeTracker:
     def _find_old(self, name: str, item: ItemInput | None) -> Path | None:
         return _find_input(name, item) or find_file(self._submitted, name)
 
-    def _find_change(self, tree: CleanTree, item: ItemInput | None) -> Change:
+    def find_change(self, tree: CleanTree, item: ItemInput | None) -> tuple[Change, list[str]]:
+        """Also return all changed files that stay behind. The change names only some of them."""
         differences = tree.compare(lambda name: f"{name}/".startswith(self._skipped))
         names = set(differences.files)
         if item is not None and item.original is not None:
             names.add(item.name)
         names = {name for name in names if not self._is_in_new_cache(tree.top, name)}
         ignored = self._select_ignored(tree.top, names, differences, item)
+        staying = {name for name in ignored if not self._is_named_like_input(name, item)}
+        if any(self._is_deleted(tree.top, name, item) for name in names):
+            # Any ignored file may be what has become of the deleted one, as after `gzip a.log` or `mv a build/`.
+            staying = {name for name in staying if self._is_by_product(tree.top, name)}
         entries: list[Entry] = []
         left: list[str] = []
         for name in sorted(names):
             path = find_file(tree.top, name)
             is_special = path is None and os.path.exists(tree.top / name) and not os.path.isdir(tree.top / name)
-            if is_reserved(name) or (name in ignored and not self._is_named_like_input(name, item)):
+            if is_reserved(name) or name in staying:
                 left.append(name)
             elif entry := self._compare(name, path, item):
                 entries.append(entry._replace(is_ignored=name in ignored))
@@ -116,7 +121,22 @@ class ChangeTracker:
         removed = [name for name in differences.removed_directories if not is_reserved(name)]
         shown = [name for name in left if not self._find_secret_in(name)]
         shown.sort(key=lambda name: name.count("/"))
-        return Change(entries, made, removed, shown[:LEFT_BEHIND_MAX], len(left))
+        return Change(entries, made, removed, shown[:LEFT_BEHIND_MAX], len(left)), left
+
+    def _is_deleted(self, top: Path, name: str, item: ItemInput | None) -> bool:
+        if find_file(top, name) is not None or is_reserved(name):
+            return False
+        return self._compare(name, None, item) is not None
+
+    def _is_by_product(self, top: Path, name: str) -> bool:
+        """Return whether a file is new, and hidden or part of installed packages."""
+        if find_file(self._submitted, name):
+            return False
+        if any(
+            part.startswith(".") or part == "node_modules" or part.endswith(".egg-info") for part in name.split("/")
+        ):
+            return True
+        return any(os.path.exists(top / parent / "pyvenv.cfg") for parent in Path(name).parents[:-1])
 
     def _compare(self, name: str, path: Path | None, item: ItemInput | None) -> Entry | None:
         new = read_version(path)
@@ -139,7 +159,7 @@ class ChangeTracker:
         return ignored | names & self._repository.ignored
 
     def _is_named_like_input(self, name: str, item: ItemInput | None) -> bool:
-        """`gzip` replaces `a.html` by `a.html.gz`, and without that file, the change would only delete."""
+        """What an item makes of its input is its result, as `a.html.gz` is after `gzip -k a.html`."""
         if item is None or self._find_old(item.name, item) is None:
             return False
         stem = os.path.splitext(item.name)[0]

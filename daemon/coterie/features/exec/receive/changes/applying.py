@@ -2,17 +2,15 @@
 
 import hashlib
 import os
-import shutil
 from contextlib import nullcontext, suppress
-from itertools import count
 from pathlib import Path
 from zipfile import ZipFile
 
 from coterie.features.exec.changes.change import Change, Entry, Version, find_file, name_new_member, read_version
 from coterie.features.exec.changes.target import ChangeTarget
 from coterie.features.exec.receive.changes.transaction import Transaction
+from coterie.features.exec.receive.originals import Originals
 from coterie.source.data_directories import DataDirectories
-from coterie.source.git.committed_files import CommittedFiles
 from coterie.system.directories import open_directory, require_distinct_names
 from coterie_protocols.errors import UserError
 
@@ -20,19 +18,16 @@ from coterie_protocols.errors import UserError
 class WorkingTree:
     """Use it inside `lock_project`. `storage` is the run's directory for copies and records."""
 
-    def __init__(self, target: ChangeTarget, storage: Path) -> None:
+    def __init__(self, target: ChangeTarget, storage: Path, *, force: bool) -> None:
         self._root = Path(target.root)
-        self._submitted_ns = target.submitted_ns
+        self._force = force
         self._data_dirs = DataDirectories(self._root)
-        self._committed = CommittedFiles()
         self._record = storage / "applied"
         self._applied = set(self._record.read_text().split() if self._record.exists() and not target.repeats else ())
         self.skipped_count = 0
         """Of the changes that earlier deliveries have applied."""
-        self.unseen: list[str] = []
-        """The ignored files that were replaced."""
         self._storage = storage
-        self._originals = next(path for number in count(1) if not (path := storage / f"originals-{number}").exists())
+        self._originals = Originals(storage)
         self._owners: dict[str, int] = {}
         """The first item that has changed each file."""
 
@@ -55,7 +50,6 @@ class WorkingTree:
         }
         if updates:
             self._update(archive, updates)
-        self.unseen += (entry.name for number, entry in updates.items() if entry.old and not change.entries[number].old)
         self._update_directories(change)
         for entry in change.entries:
             self._owners.setdefault(entry.name, owner)
@@ -69,7 +63,11 @@ class WorkingTree:
             raise UserError(f"{entry.name} is in a daemon's data directory")
         if entry.name in self._owners:
             raise UserError(f"items {self._owners[entry.name]} and {owner} change {entry.name} differently")
-        if not _is_old(entry, local) and not self._is_earlier_product(entry, local):
+        if entry.is_ignored and entry.old is None and local is not None:
+            if not self._force:
+                hint = "to replace it, give `coterie output` --force; for the command to see it, use --include"
+                raise UserError(f"{entry.name} exists here, and did not travel because Git ignores it", hint)
+        elif not _is_old(entry, local):
             problem = "has changed here since the submission" if entry.old else "exists here with other content"
             raise UserError(f"{entry.name} {problem}")
         new = entry.new
@@ -77,27 +75,15 @@ class WorkingTree:
             new = new._replace(mode=local.mode)
         return Entry(entry.name, local, new)
 
-    def _is_earlier_product(self, entry: Entry, local: Version | None) -> bool:
-        """An ignored file does not travel, so the job has not seen the one that it replaces."""
-        if not entry.is_ignored or entry.old is not None or local is None:
-            return False
-        return (self._root / entry.name).lstat().st_ctime_ns < self._submitted_ns
-
     def _update(self, archive: ZipFile, updates: dict[int, Entry]) -> None:
         with Transaction.begin(self._root) as transaction:
             for number, entry in updates.items():
                 with archive.open(name_new_member(number)) if entry.new else nullcontext() as content:
                     transaction.add(entry, content)
             for entry in updates.values():
-                if entry.old is not None and not self._committed.contains(self._root / entry.name):
-                    self._keep_original(entry.name)
+                if entry.old is not None:
+                    self._originals.keep(self._root / entry.name, entry.name)
             transaction.commit()
-
-    def _keep_original(self, name: str) -> None:
-        copy = self._originals / name
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        copy.unlink(missing_ok=True)  # from a change that was not applied
-        shutil.copy2(self._root / name, copy, follow_symlinks=False)
 
     def _update_directories(self, change: Change) -> None:
         """A directory stays if it has files that the job has not seen, and a file in a new one's way stays too."""

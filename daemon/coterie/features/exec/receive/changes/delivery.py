@@ -23,13 +23,12 @@ from coterie.features.exec.receive.changes.received import ItemResult
 from coterie.features.exec.receive.changes.transaction import lock_project
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.local_files import Notes
+from coterie.features.exec.receive.originals import locate_storage
 from coterie.features.exec.receive.shortened_lists import print_some
 from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import format_count, format_duration, format_names, truncate_to_line
 from coterie.system.disk import make_private_dir
-from coterie.system.locations import get_user_data_dir
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.names import RUN_CHARS_SHOWN
 
 SUBJECT_CHARS_MAX: Final = 72
 ITEM_CHARS_SHOWN_MAX: Final = 50
@@ -50,7 +49,7 @@ class ChangeDelivery:
         self._root = Path(target.root)
         self._delivery = delivery
         self._archives = archives
-        self._storage = get_user_data_dir() / "exec" / "changes" / target.first_run[:RUN_CHARS_SHOWN]
+        self._storage = locate_storage(target.first_run)
         self._problems = Notes()
         self._undelivered: set[int] = set()
         self._patches = Notes()
@@ -106,7 +105,7 @@ class ChangeDelivery:
         with lock_project(self._root):
             if self._archives:
                 make_private_dir(self._storage)
-            tree = WorkingTree(self._target, self._storage)
+            tree = WorkingTree(self._target, self._storage, force=self._delivery.files.force)
             self._handle_each(results, partial(self._apply_one, tree))
         names = [flatten_line(escape_name(name)) for name in sorted(self._applied)]
         if names:
@@ -115,9 +114,6 @@ class ChangeDelivery:
             print_message("no change was applied")
         if tree.skipped_count:
             print_message(f"{format_count(tree.skipped_count, 'change')} had been applied; to repeat that, add --apply")
-        if tree.unseen:
-            unseen = format_names([flatten_line(escape_name(name)) for name in tree.unseen])
-            print_message(f"warning: the command did not see the ignored files that it has replaced: {unseen}")
         if originals := tree.list_originals():
             places = format_names(list(map(str, originals)))
             print_message(f"the deleted and replaced files that Git cannot restore are kept in {places}")
@@ -143,16 +139,17 @@ class ChangeDelivery:
             print_message("the commit before each item's has your uncommitted changes")
 
     def _create_branch(self, branches: Branches, result: ItemResult, archive: ZipFile, change: Change) -> None:
-        ignored = [entry.name for entry in change.entries if entry.is_ignored]
-        self._note_left_behind(ignored, len(ignored))
+        """A branch is meant to be pushed, so it never gets an ignored file. The whole change then becomes a patch."""
         commit = branches.commit(archive, change, _format_message(result))
-        if commit is None:
-            return
-        name = f"{self._target.prefix}/{result.number}"
-        if not result.is_success:
-            name += "-failed" if result.run_attempt == 1 else f"-failed-{result.run_attempt}"
-        branches.create(name, commit)
-        self._branches[result.number] = _Branch(name, branches.describe_size(commit))
+        if commit is not None:
+            name = f"{self._target.prefix}/{result.number}"
+            if not result.is_success:
+                name += "-failed" if result.run_attempt == 1 else f"-failed-{result.run_attempt}"
+            branches.create(name, commit)
+            self._branches[result.number] = _Branch(name, branches.describe_size(commit))
+        if ignored := [flatten_line(entry.name) for entry in change.entries if entry.is_ignored]:
+            problem = f"a branch cannot have {format_names(ignored)}, which Git ignores"
+            raise UserError(problem, "for the whole change, give `coterie output` --apply")
 
     def _describe(self, result: ItemResult) -> tuple[str, ...]:
         has_patch = (self._storage / f"{result.number}.patch").exists()

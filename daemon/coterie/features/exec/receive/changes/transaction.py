@@ -9,11 +9,9 @@ file is deleted while there is one.
 """
 
 import errno
-import fcntl
 import json
 import os
 import shutil
-import time
 from collections.abc import Generator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -29,14 +27,11 @@ from coterie.features.exec.changes.change import (
     read_version,
     require_safe_name,
 )
-from coterie.features.exec.local.records import locate_record
+from coterie.features.exec.local.locks import lock_directory
 from coterie.sandbox.removal import remove_path
 from coterie.system.directories import open_directory
-from coterie.system.disk import make_private_dir
 from coterie_protocols.errors import BadMessage, UserError
 
-LOCK_WAIT_S_MAX: Final = 600.0
-LOCK_POLL_S: Final = 0.05
 LINK_BYTES_MAX: Final = 4096
 _JOURNAL_FILE: Final = "journal.json"
 
@@ -53,25 +48,10 @@ class _Step(NamedTuple):
 @contextmanager
 def lock_project(root: Path) -> Generator[None]:
     """Exclude other transactions, and undo an interrupted one. Raise UserError or OSError."""
-    path = locate_record(f"project {root}").with_suffix(".lock")
-    make_private_dir(path.parent)
-    deadline = time.monotonic() + LOCK_WAIT_S_MAX
-    with path.open("w") as lock:
-        while not _try_lock(lock):
-            if time.monotonic() > deadline:
-                raise UserError(f"another command is still applying changes in {root}", "try again when it has ended")
-            time.sleep(LOCK_POLL_S)  # flock has no timeout
+    with lock_directory(root):
         if _roll_back(root):
             print_message("an interrupted command had applied a part of a change, which is now undone")
         yield
-
-
-def _try_lock(file: IO[str]) -> bool:
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
 
 
 class Transaction:
