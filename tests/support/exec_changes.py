@@ -15,6 +15,7 @@ from coterie.features.exec.job.changes.tracker import ChangeTracker, ItemInput
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.outcome import deliver_changes
+from coterie.source.attributes import ATTRIBUTES_ARTIFACT, ATTRIBUTES_FILE, restore_attributes
 from coterie.source.extraction import unpack_source
 from support.exec_submission import Submitted
 from support.git_repository import ENVIRON
@@ -49,6 +50,8 @@ class ChangeRun:
         invocation = Invocation.decode(submitted.jobs["command"]["steps"][-1]["env"]["COTERIE_EXEC"])
         checkout = self._top / "checkout"
         unpack_source(project.parent / "source.tar", checkout)
+        (checkout / ATTRIBUTES_FILE).write_bytes(self._artifacts[ATTRIBUTES_ARTIFACT])
+        restore_attributes(checkout, "")
         self._tracker = ChangeTracker(invocation._replace(secrets=secrets), checkout, self._top / "storage")
         shell(checkout, invocation.setup)
         self._tracker.finish_set_up()

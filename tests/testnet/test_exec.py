@@ -42,7 +42,7 @@ def test_one_command_has_its_bytes_its_exit_code_and_its_files(user) -> None:
         (["--each", "-", "--state", "a", "true"], 2, "one writer"),
         (["--cron", "0 3 * * *", "true"], 2, "needs --name"),
         (["--each", "-", "true"], 0, "no items"),
-        (["--each", "-", "python3", "-c", "print({})"], 0, "if that is code"),
+        (["--each", "-", "python3", "-c", "print({})"], 2, "part of its code"),
         (["no-such-program"], 127, "cannot run no-such-program"),
         (["echo hi"], 127, "do not quote the whole command"),
         (["--timeout", "1s", "sleep", "600"], 124, "timed out"),
@@ -61,7 +61,7 @@ def test_files_travel_with_their_items_and_come_back_only_where_they_are_asked_f
         user.write(name, name)
     options = ("--each-file", "*.png", "--include", "model", "--output", "out/", "--batch-size", "1", "--detach")
     script = 'echo *.png out/*; cat "$1" model >"$2"'
-    stdout, stderr = user.run(*options, "--", "sh", "-c", script, "sh", "{}", "out/{/.}")
+    stdout, stderr = user.run(*options, "--exclude", "*.png", "--", "sh", "-c", script, "sh", "{}", "out/{/.}")
     assert "may go offline" in stderr
     run = stdout.decode().strip()
     assert user.run("--resume", run)[0] == b"-a.png out/*\nb c.png out/*\n"

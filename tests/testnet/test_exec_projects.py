@@ -92,7 +92,7 @@ def test_a_job_cannot_read_the_cache_of_another_project(user, tmp_path) -> None:
         user.run("--on", "two", "sh", "-c", "echo private >~/.cache/file; realpath ~/.cache/file")[0].decode().strip()
     )
     assert Path(path).read_text() == "private\n"
-    assert not User(user.daemon, tmp_path / "other").run("--on", "two", "cat", path, code=1)[0]
+    assert not User(user.daemon, tmp_path / "other").run("--on", "two", "--exclude", path, "cat", path, code=1)[0]
 
 
 def test_failed_rows_can_be_run_again(user) -> None:
@@ -129,3 +129,15 @@ def test_an_item_gets_its_share_of_the_threads(user) -> None:
     assert user.run("--each", "list", "--jobs", "1", *command)[0].decode().split() == 4 * [str(cpus)]
     assert user.run("--each", "list", "--env", "OMP_NUM_THREADS=7", *command)[0] == 2 * b"7 none\n"
     assert user.run(*command)[0] == b"none none\n"
+
+
+def test_files_keep_their_times_and_modes_and_empty_directories_travel(user) -> None:
+    user.write("list", "a\n")
+    user.write("src/a", "")
+    (user.tree / "src" / "a").chmod(0o400)
+    (user.tree / "src" / "empty").mkdir(mode=0o700)
+    show = ("sh", "-c", "stat -c '%a %Y' src/a src/empty", "sh")
+    for seconds, options in enumerate([(), (), ("--each", "list"), ("--apply",)], 1):
+        for path in (user.tree / "src").iterdir():
+            os.utime(path, (seconds, seconds))
+        assert user.run("--on", "two", *options, *show)[0].decode() == f"400 {seconds}\n700 {seconds}\n", options

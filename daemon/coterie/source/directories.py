@@ -8,7 +8,8 @@ from pathlib import Path
 
 from coterie.source.attributes import Attributes, write_attributes
 from coterie.source.git.git_command import GIT_S_MAX, GitFailed, run_git
-from coterie.source.selection import Selection, is_within, list_parents
+from coterie.source.relative_paths import is_within, list_parents
+from coterie.source.selection import Selection
 from coterie.source.tree import is_clone
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError

@@ -11,7 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from coterie.source.mentions import Mention
-from coterie.source.selection import Selection, is_within, list_parents
+from coterie.source.relative_paths import is_within, list_parents
+from coterie.source.selection import Selection
 from coterie_protocols.errors import UserError, format_truncated_list
 
 MATCHES_MAX: Final = 100_000

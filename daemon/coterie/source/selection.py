@@ -4,7 +4,7 @@ import glob
 import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from fnmatch import fnmatchcase
-from pathlib import Path, PurePath
+from pathlib import Path
 
 from coterie.source.attributes import Attributes
 from coterie.source.data_directories import DataDirectories
@@ -12,6 +12,7 @@ from coterie.source.extraction import stays_inside
 from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.git.git_command import run_git_if_repository
 from coterie.source.home_directories import contains_home
+from coterie.source.relative_paths import is_in_git, is_within, list_parents
 from coterie.source.tree import PackResult, pack_source
 from coterie.source.value_files import DEFAULT_VALUE_FILES
 from coterie.source.work_tree import BYTES_MAX
@@ -175,25 +176,6 @@ class Selection:
         link = os.readlink(path)
         target = os.path.normpath(os.path.join(os.path.dirname(name), link))
         return stays_inside(name, link) and target in packed and not os.path.islink(self.root / target)
-
-
-def list_parents(names: Iterable[str]) -> set[str]:
-    """Return all directories above the names, except the root."""
-    parents: set[str] = set()
-    for name in names:
-        parent = name.rpartition("/")[0]
-        while parent and parent not in parents:
-            parents.add(parent)
-            parent = parent.rpartition("/")[0]
-    return parents
-
-
-def is_within(name: str, directories: Iterable[str]) -> bool:
-    return any(f"{name}/".startswith(f"{directory}/") for directory in directories)
-
-
-def is_in_git(path: PurePath) -> bool:
-    return ".git" in map(str.lower, path.parts)
 
 
 def refuse_home(directory: str) -> None:

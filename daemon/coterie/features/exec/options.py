@@ -7,10 +7,11 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from fractions import Fraction
 from functools import partial
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Any
 
 from coterie.source.home_directories import contains_home
+from coterie.source.relative_paths import is_in_git, is_within
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
 
@@ -218,14 +219,6 @@ def _parse_output(text: str) -> str:
     if path.exists() and not path.is_dir():
         raise UserError(f"--output {text!r} is a file", "name a directory")
     return str(path)
-
-
-def is_within(name: str, directories: Iterable[str]) -> bool:
-    return any(f"{name}/".startswith(f"{directory}/") for directory in directories)
-
-
-def is_in_git(path: Path | PurePosixPath) -> bool:
-    return ".git" in map(str.lower, path.parts)
 
 
 def name_output(path: str) -> str:

@@ -61,7 +61,7 @@ def test_input_files_travel_compressed_in_packs_that_fit_a_blob() -> None:
     for name, content in contents.items():
         Path(name).write_bytes(content)
     submitted = Submitted(["--each-file", "*.in", "cat"])
-    packs = {name: blob for name, blob in submitted.artifacts.items() if name != name_list("command")}
+    packs = {name: blob for name, blob in submitted.artifacts.items() if name.startswith("inputs-")}
     received = {}
     for item in map(Item.decode, submitted.read(name_list("command"), ITEMS_MEMBER).splitlines()):
         frame = b"".join(packs[name_pack(pack)][offset : offset + size] for pack, offset, size in item.file.pieces)

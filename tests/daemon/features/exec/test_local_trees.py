@@ -102,17 +102,6 @@ def test_a_file_of_secrets_travels_only_if_it_is_named(clone, tmp_path) -> None:
     assert "--secret-file out/.env" in raised.value.hint
 
 
-def test_an_output_that_hides_sources_is_reported(clone, tmp_path, capsys) -> None:
-    clone.write(dict.fromkeys(("out/draft", "out/ignored", "out/state/file"), "text"))
-    deliver("out/a")
-    deliver("out/result")
-    pack(tmp_path, LocalTree(["out"], "out/state"))
-    assert "2 files of the source tree: out/a, out/draft;" in capsys.readouterr().err
-    deliver("new/result")
-    pack(tmp_path, LocalTree(["out", "new"], "out"))
-    assert capsys.readouterr().err == ""
-
-
 def pack_without(tmp_path: Path, *patterns: str) -> tuple[set[str], set[str]]:
     """Return the files of `--each-file` that are said to stay, and all names in the source tree."""
     tree = LocalTree([])
@@ -141,17 +130,26 @@ def test_a_tracked_link_stands_for_an_item_only_if_its_target_is_in_the_tree(clo
     assert packed == {".gitignore", "out/a", "out/to-a"}
 
 
-def test_tracked_files_that_do_not_fit_are_reported(clone, tmp_path, capsys) -> None:
+def test_tracked_files_that_do_not_fit_travel_separately(clone, tmp_path) -> None:
     os.truncate("out/a", DEFAULT_BLOB_BYTES_MAX)
     kept, packed = pack_without(tmp_path, "out/*")
     assert kept == set()
     assert packed == {".gitignore"}
-    assert "too large with the 1 tracked file of --each-file" in capsys.readouterr().err
 
 
-def test_a_file_that_hides_a_pattern_is_reported(tmp_path, monkeypatch, capsys) -> None:
+def test_an_output_that_starts_empty_may_hide_no_tracked_file_except_results(clone, tmp_path) -> None:
+    clone.commit({"out/source": "text", "out/state/file": "text", "out/.gitkeep": ""})
+    clone.write({"out/draft": "text"})
+    deliver("out/a")
+    with pytest.raises(UserError, match=r"1 tracked file: out/source\n"):
+        pack(tmp_path, LocalTree(["out"], "out/state"))
+    assert pack(tmp_path, LocalTree(["out"], None, ["./out"])) == {".gitignore"}
+
+
+def test_a_file_that_hides_a_pattern_is_refused(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     for name in ("a.txt", "*.txt", "b[1].txt"):
         (tmp_path / name).touch()
-    assert LocalTree((), "").match_files("--each-file", ["*.txt", "b[1].txt"]) == ["*.txt", "b[1].txt"]
-    assert capsys.readouterr().err.count("not used as a pattern") == 1
+    assert LocalTree(()).match_files("--each-file", ["[*].txt", "b[1].txt"]) == ["*.txt", "b[1].txt"]
+    with pytest.raises(UserError, match="both a pattern and the name of a file"):
+        LocalTree(()).match_files("--each-file", ["*.txt"])

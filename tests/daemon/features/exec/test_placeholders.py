@@ -77,8 +77,20 @@ def test_a_column_is_data_and_must_exist(command: str, cause: str) -> None:
 
 
 @pytest.mark.parametrize("placeholder", ["{1}", "{2/.}", "{%}", "{= s/a/b/ =}", "{..}"])
-def test_the_other_placeholders_of_gnu_parallel_get_a_warning(capsys, placeholder: str) -> None:
+def test_the_other_placeholders_of_gnu_parallel_are_refused(placeholder: str) -> None:
     check_template(Template(["x", f"${placeholder}"], ItemKind.LINE))
-    assert not capsys.readouterr().err
-    check_template(Template(["x", placeholder], ItemKind.LINE))
-    assert f"{placeholder} will reach the command as text" in capsys.readouterr().err
+    with pytest.raises(UserError, match="as text"):
+        check_template(Template(["x", f"out/{placeholder}"], ItemKind.LINE))
+
+
+@pytest.mark.parametrize("command", ["grep -E '[0-9]{4}-a{2}'", "python3 -c '\"{1}\".format(0, 1)'", "grep -e x{}"])
+def test_braces_of_other_languages_stay_text(command: str) -> None:
+    template = Template(shlex.split(command), ItemKind.LINE)
+    check_template(template)
+    assert template.fill("", 0).arguments[2] == template.arguments[2].replace("{}", "")
+
+
+@pytest.mark.parametrize("command", ["python3 -c 'print({})'", "uv run python -u -c 'f({})'", "node -e 'f({})'"])
+def test_an_item_is_never_code_for_an_interpreter(command: str) -> None:
+    with pytest.raises(UserError, match="part of its code"):
+        check_template(Template(shlex.split(command), ItemKind.LINE))

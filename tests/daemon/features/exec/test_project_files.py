@@ -59,28 +59,6 @@ def test_an_oversized_tree_names_its_largest_file_with_a_hint_that_works() -> No
     assert submit(f"--exclude {raised.value.hint.partition('--exclude')[2]} true").jobs
 
 
-@pytest.mark.parametrize(
-    ("command", "advice"),
-    [
-        ("--exclude data cat --in=data/a.bin", "add --include data/a.bin"),
-        ("cat .env", "add --secret-file .env"),
-        ("cat ../scans/x/1.png", "outside the project"),
-        ("python {project}/main.py", "as main.py"),
-        (".venv/bin/tool", "add --requirements .venv, and write only tool"),
-        ("tool", "add --requirements .venv"),
-        ("--setup 'python -m venv .venv' .venv/bin/tool main.py data /etc/passwd missing", ""),
-    ],
-)
-def test_a_file_that_will_not_travel_is_named_with_its_remedy(project, monkeypatch, capsys, command, advice) -> None:
-    write(Path(".venv/pyvenv.cfg"))
-    write(Path(".venv/bin/tool"))
-    Path(".venv/bin/tool").chmod(0o755)
-    monkeypatch.setenv("PATH", f"{project}/.venv/bin:/usr/bin:/bin")
-    submit(command.format(project=project))
-    warnings = [line for line in capsys.readouterr().err.splitlines() if line.startswith("warning:")]
-    assert [advice in line for line in warnings] == ([True] if advice else [])
-
-
 def test_a_file_outside_the_project_is_the_item_below_the_fixed_prefix(tmp_path) -> None:
     lines = submit(f"--each-file '{tmp_path}/scans/**/*.png' cat").read("command.items", "items.jsonl").splitlines()
     assert [json.loads(line)["item"] for line in lines] == ["x/1.png"]
@@ -101,15 +79,12 @@ def test_other_directories_are_refused_where_they_would_do_harm(options: str, ca
         submit(f"{options} cat")
 
 
-def test_arguments_below_an_output_elsewhere_are_rewritten(tmp_path, capsys) -> None:
+def test_arguments_below_an_output_elsewhere_are_rewritten(tmp_path) -> None:
     output = tmp_path / "text"
-    invocation = read_invocation(
-        submit(f"--output ../text x {output}/a --to=../text -o{output}/b {output}2 'cd {output}'")
-    )
+    invocation = read_invocation(submit(f"--output ../text x {output}/a --to=../text -o{output}/b {output}2"))
     name = name_output(str(output))
     assert invocation["outputs"] == [name]
-    assert invocation["arguments"][1:] == [f"{name}/a", f"--to={name}", f"-o{name}/b", f"{output}2", f"cd {output}"]
-    assert "does not come back" in capsys.readouterr().err
+    assert invocation["arguments"][1:] == [f"{name}/a", f"--to={name}", f"-o{name}/b", f"{output}2"]
 
 
 def test_each_project_asks_for_its_own_cache_unless_told_not_to(tmp_path, monkeypatch) -> None:

@@ -13,10 +13,11 @@ from zipfile import ZipFile
 from coterie.features.exec.invocation import CHANGE_FILE
 from coterie.features.exec.local.delivery_log import Claim, Delivered, DeliveryLog, explain_log_errors
 from coterie.features.exec.local.records import Destination
-from coterie.features.exec.options import is_in_git, is_within, name_output
+from coterie.features.exec.options import name_output
 from coterie.features.exec.receive.changes.received import ReceivedChanges
 from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
 from coterie.source.git.committed_files import CommittedFiles
+from coterie.source.relative_paths import is_in_git, is_within
 from coterie.system.directories import ignores_case, open_directory
 
 WRITE_AHEAD_SUFFIXES: Final = ("-wal", ".wal")

@@ -17,10 +17,11 @@ from coterie.cli.render.output import print_message
 from coterie.features.exec.baseline import BASELINE_MEMBER, DIRECTORY, LINK_PREFIX, SPECIAL, Baseline, read_content
 from coterie.features.exec.local.locks import lock_directory
 from coterie.features.exec.local.records import Destination, read_record, write_record
-from coterie.features.exec.options import is_in_git, is_within, name_output
+from coterie.features.exec.options import name_output
 from coterie.features.exec.receive.local_files import JOURNAL_SUFFIXES, DeliveryNotes, LocalFiles
 from coterie.features.exec.receive.originals import Originals, locate_storage
 from coterie.formats.file_archive import iter_entries
+from coterie.source.relative_paths import is_in_git, is_within
 
 BASELINE_BYTES_MAX: Final = 256 * 1024**2
 

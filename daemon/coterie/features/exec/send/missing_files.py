@@ -1,72 +1,56 @@
-"""Says before a submission which of the files that a command names will not be there, and how to send them."""
+"""Refuses a command if its arguments, its script or its items name a file that its jobs would not find."""
 
 import os
-import shlex
-import shutil
-from pathlib import Path
-from typing import Final
+import re
+from collections.abc import Collection, Iterable, Iterator
+from itertools import chain
 
-from coterie.cli.render.output import print_message
-from coterie.features.exec.options import Options, is_within
+from coterie.features.exec.options import Options
+from coterie.features.exec.placeholders import ItemKind, Template, find_shell_scripts
+from coterie.features.exec.send.items import Items
+from coterie.features.exec.send.output_paths import refuse_output_path
 from coterie.features.exec.send.tree import LocalTree
-from coterie.source.value_files import DEFAULT_VALUE_FILES
-
-_SYSTEM_DIRS: Final = ("/bin", "/dev", "/etc", "/lib", "/lib64", "/nix", "/opt", "/proc", "/sbin", "/sys", "/usr")
-"""Each machine has its own files there."""
-
-
-def warn_about_missing_files(options: Options, tree: LocalTree) -> None:
-    """The tree must be packed."""
-    program = options.arguments[0]
-    if "/" not in program and options.requirements is None and (venv := _find_venv(shutil.which(program))):
-        print_message(
-            f"warning: {program} comes from a virtual environment, which does not travel; "
-            f"for its packages, add --requirements {venv}"
-        )
-    paths = [program] * ("/" in program)
-    for argument in options.arguments[1:]:
-        paths += argument, argument.partition("=")[2]
-    for path in dict.fromkeys(filter(os.path.exists, paths)):
-        if problem := _explain(path, options, tree):
-            print_message(f"warning: {problem}")
+from coterie.source.mentions import Mention, find_in_command, list_values
+from coterie.source.missing_files import MissingFiles
+from coterie_protocols.names import VOLUME_LABEL_PREFIX
 
 
-def _explain(path: str, options: Options, tree: LocalTree) -> str:
-    """Return an empty string if the job will have the file, or may have one of its own."""
-    if tree.is_private_or_output(path) or _may_be_made(path, options):
-        return ""
-    if tree.contains(path) and _is_packed(tree.to_name(path), tree):
-        if os.path.isabs(path):
-            return f"the project has another path in the job, so write {path} as {shlex.quote(os.path.relpath(path))}"
-        return ""
-    if venv := _find_venv(path):
-        option = "" if options.requirements else f"add --requirements {venv}, and "
-        return f"{path} is in a virtual environment, which does not travel; {option}write only {Path(path).name}"
-    if not tree.contains(path):
-        if os.path.isfile(path) and not is_within(os.path.abspath(path), _SYSTEM_DIRS):
-            return f"{path} is outside the project, and does not travel; copy it in, or name it with --each-file"
-        return ""
-    if Path(path).name in DEFAULT_VALUE_FILES or Path(path) in options.secret_file:
-        return f"{path} does not travel; for its variables, add --secret-file {shlex.quote(path)}"
-    return f"{path} is not in the source tree, so it does not travel; add --include {shlex.quote(path)}"
+def refuse_missing_files(
+    options: Options, tree: LocalTree, template: Template, items: Items, inputs: Collection[str]
+) -> None:
+    """The tree must be packed. `inputs` are the files that travel with their items. Raise UserError or OSError."""
+    arguments = template.arguments
+    positions = set(find_shell_scripts(arguments))
+    words = [argument for index, argument in enumerate(arguments) if index not in positions]
+    scripts = [argument for index, argument in enumerate(arguments) if index in positions]
+    mentions = list(find_in_command(words, scripts))
+    for mention in mentions:
+        refuse_output_path(mention.text, options.outputs, mention.script)
+    covered = list(_list_covered(options))
+    if options.each_file and len(items) == 1:  # there is no other item
+        covered += items
+    has_volumes = any(VOLUME_LABEL_PREFIX in labels for labels in options.on)
+    missing = MissingFiles(tree, covered=covered, inputs=inputs, has_volumes=has_volumes)
+    missing.refuse(chain(mentions, _find_in_items(template, items, tree) if options.each or options.each_row else ()))
 
 
-def _is_packed(name: str, tree: LocalTree) -> bool:
-    return name == "." or name in tree.packed or any(other.startswith(f"{name}/") for other in tree.packed)
+def _list_covered(options: Options) -> Iterator[str]:
+    """The set-up may create what it mentions, as in `mkdir cache`."""
+    files = (*options.each, options.each_row, options.requirements, *options.env_file, *options.secret_file)
+    yield from (str(path) for path in files if path is not None)
+    words = re.findall(r"[^\s'\";&|<>()=]+", options.setup or "")
+    yield from (word for word in words if not os.path.isabs(word) and word.strip("./"))
 
 
-def _may_be_made(path: str, options: Options) -> bool:
-    """The set-up can create what it mentions, and a directory can be a place for results or for the items' files."""
-    if os.path.isdir(path) and (options.each_file or not os.listdir(path)):
-        return True
-    return not os.path.isabs(path) and any(top in (options.setup or "") for top in Path(path).parts[:1])
-
-
-def _find_venv(program: str | None) -> str:
-    """Return the virtual environment that has a program, as the user would type it."""
-    if program is None:
-        return ""
-    directory = Path(os.path.abspath(program)).parent.parent
-    if not (directory / "pyvenv.cfg").is_file():
-        return ""
-    return shlex.quote(os.path.relpath(directory) if directory.is_relative_to(Path.cwd()) else str(directory))
+def _find_in_items(template: Template, items: Iterable[str], tree: LocalTree) -> Iterator[Mention]:
+    """A list can have a million items, so fill in only those that begin like a path and are not in the source tree."""
+    starts = {".", "..", *os.listdir(), *(f"/{name}" for name in os.listdir("/"))}
+    prefix = f"{tree.to_name('.')}/".removeprefix("./")
+    for position, item in enumerate(items):
+        values = item.split('"')[1::2] if template.kind is ItemKind.ROW else [item]
+        for value in values:
+            start = value[:1] + value[1:].partition("/")[0]
+            if start in starts and prefix + value not in tree.packed:
+                arguments = set(template.fill(item, position).arguments).difference(template.arguments)
+                yield from (Mention(text) for argument in sorted(arguments) for text in list_values(argument))
+                break

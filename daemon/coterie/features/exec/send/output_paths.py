@@ -7,9 +7,10 @@ from functools import lru_cache
 from itertools import accumulate, chain
 from typing import Final
 
-from coterie.cli.render.output import print_message
 from coterie.features.exec.options import name_output
 from coterie.features.exec.placeholders import PATH_IN_ARGUMENT, Template, redirect
+from coterie.source.relative_paths import is_within
+from coterie_protocols.errors import UserError
 
 RESOLVED_PATHS_MAX: Final = 4096
 _START_OF_PATH: Final = re.compile(r'(^|["=])(/|\.\.)')
@@ -19,14 +20,18 @@ _START_OF_PATH: Final = re.compile(r'(^|["=])(/|\.\.)')
 def rewrite_arguments(arguments: Sequence[str], outputs: Collection[str]) -> list[str]:
     """Point the arguments that lie below an output directory to the job's."""
     aliases = _find_aliases(arguments, outputs)
-    rewritten = [redirect(argument, aliases) for argument in arguments]
-    for output in map(os.path.abspath, outputs):
-        if any(re.search(re.escape(output) + r"(?![\w.-])", argument) for argument in rewritten):
-            print_message(
-                f"warning: what the command writes to {output} by a path inside an argument does not come back; "
-                "pass the path as a separate argument"
-            )
-    return rewritten
+    return [redirect(argument, aliases) for argument in arguments]
+
+
+def refuse_output_path(text: str, outputs: Collection[str], script: str) -> None:
+    """Refuse a path that was not rewritten, and leads to an output directory which has another name in the job."""
+    if "\0" in text or not text.startswith(("/", "..")):
+        return
+    if is_within(os.path.realpath(text), filter(os.path.isabs, outputs)):
+        raise UserError(
+            f"{script or 'an argument'} has the path {text} inside it, but --output has another path in the job",
+            "pass the path as a separate argument, which is rewritten",
+        )
 
 
 def find_item_aliases(template: Template, items: Iterable[str], outputs: Collection[str]) -> dict[str, str]:

@@ -13,13 +13,14 @@ from coterie.cli.render.output import print_message
 from coterie.features.exec.artifact_parts import create_in_parts
 from coterie.features.exec.baseline import LINKS_MEMBER
 from coterie.features.exec.invocation import OUTPUT_SEED_ARTIFACT
-from coterie.features.exec.options import Options, is_within, name_output
+from coterie.features.exec.options import Options, name_output
 from coterie.features.exec.send.tree import LocalTree
 from coterie.features.exec.send.uploads import Uploads
 from coterie.formats.file_archive import FileEntry, UnreadableContent, add_entry, escape_name
 from coterie.formats.humanize import format_binary_size
 from coterie.source.extraction import stays_inside
 from coterie.source.git.committed_files import CommittedFiles
+from coterie.source.relative_paths import is_within
 from coterie.source.value_files import EXCLUSION_REASON, find_value_files
 from coterie.source.work_tree import FILES_MAX
 from coterie_protocols.errors import UserError

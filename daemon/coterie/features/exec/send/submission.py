@@ -29,13 +29,15 @@ from coterie.features.exec.send.machines import (
     select_machines,
     select_machines_with_git,
 )
-from coterie.features.exec.send.missing_files import warn_about_missing_files
+from coterie.features.exec.send.missing_files import refuse_missing_files
 from coterie.features.exec.send.output_paths import find_item_aliases, rewrite_arguments
 from coterie.features.exec.send.standard_input import upload_stdin
 from coterie.features.exec.send.tree import LocalTree, append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.features.exec.send.workflow import WorkflowBuilder
 from coterie.formats.generated_steps import name_project
+from coterie.source.attributes import ATTRIBUTES_ARTIFACT, ATTRIBUTES_FILE
+from coterie.source.directories import pack_attributes
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import GIT_LABEL
 from coterie_protocols.resources import parse_request
@@ -67,8 +69,9 @@ class Submission:
         self._requirements = _read_requirements(options, self._tree)
         self._arguments = rewrite_arguments(options.arguments, options.outputs)
         self.items = select_items(options, map(self._tree.to_item, self._files.names), scratch)
-        template = Template(self._arguments, ItemKind.ROW if options.has_rows else ItemKind.LINE)
-        self._aliases = find_item_aliases(template, self.items, options.outputs)
+        kind = ItemKind.ROW if options.has_rows else ItemKind.LINE
+        self._aliases = find_item_aliases(Template(self._arguments, kind), self.items, options.outputs)
+        self._template = Template(self._arguments, kind, self._aliases)
         members = client.members()["members"]
         require_current_daemon(members)
         labels = resolve_labels(members, options.on)
@@ -247,7 +250,8 @@ class Submission:
             removed.append(self._tree.to_name(str(options.each_chunk)))
         in_tree = self._tree.pack_source(self._uploads.source, added, removed, self._uploads.blob_bytes_max)
         self._files.require_free_names(self._tree.packed, self._tree.omitted)
-        warn_about_missing_files(options, self._tree)
+        refuse_missing_files(options, self._tree, self._template, self.items, set(removed))
+        self._send_attributes()
         if self._requirements is not None:
             append_to_source(self._uploads.source, [(REQUIREMENTS_FILE, "\n".join(self._requirements).encode())])
         if self._has_repository:
@@ -255,6 +259,14 @@ class Submission:
 
             send_repository(self._uploads, self._files.inside, has_base=options.branch is not None)
         return in_tree
+
+    def _send_attributes(self) -> None:
+        uploads = self._uploads
+        pack_attributes(self._tree, uploads.archive)
+        if self._options.cron:
+            append_to_source(uploads.source, [(ATTRIBUTES_FILE, uploads.archive)])
+        else:
+            uploads.add_artifact(ATTRIBUTES_ARTIFACT, uploads.archive)
 
     def _upload_seed(self) -> str:
         """Return the workflow."""

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, WARNINGS_OUTPUT, Invocation
-from coterie.features.exec.options import is_within
 from coterie.formats.generated_steps import PROJECT_VARIABLE, RUN_MODULE
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
 from coterie.generated.steps import (
@@ -16,6 +15,7 @@ from coterie.generated.steps import (
     escape_expressions,
     sanitize_name,
 )
+from coterie.source.relative_paths import is_within
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import (
     COMMAND_LABEL,

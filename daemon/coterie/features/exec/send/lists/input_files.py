@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterable, Iterator
 from itertools import takewhile
 from pathlib import Path
 
-from coterie.features.exec.options import is_in_git, is_within
-from coterie.features.exec.send.tree import LocalTree, refuse_home
+from coterie.features.exec.send.tree import LocalTree
+from coterie.source.relative_paths import is_in_git, is_within
+from coterie.source.selection import refuse_home
 from coterie_protocols.errors import UserError
 
 
