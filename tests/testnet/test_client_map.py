@@ -201,10 +201,11 @@ def test_a_worker_decodes_a_large_shared_argument_once(project) -> None:
     """)
 
 
-def test_a_global_with_another_value_is_named_but_does_not_travel(project) -> None:
+def test_a_global_with_another_value_fails_a_map_unless_it_is_declared(project) -> None:
     script = """
         import sys
         from pathlib import Path
+        import pytest
         from coterie import Client, task, workflow
 
         SCALE = int(sys.argv[1]) if len(sys.argv) > 1 else 1
@@ -214,18 +215,83 @@ def test_a_global_with_another_value_is_named_but_does_not_travel(project) -> No
         def scale(number):
             return number * SCALE * HERE.is_dir()
 
+        def submit(body, placement):
+            return Client().submit(workflow(id="flow")(body).build(), placement=placement).result()
+
         if __name__ == "__main__":
-            import warnings
-            warnings.simplefilter("always")
-            print(list(Client().map(scale, [1, 2])))
-            cases = ("job", lambda: scale.map([1])), ("job", lambda: scale(1)), ("run", lambda: scale(1))
-            for placement, body in cases:
-                Client().submit(workflow(id="flow")(body).build(), placement=placement).result()
+            advice = r'machine_globals=."SCALE".'
+            with pytest.raises(Exception, match=advice):
+                next(Client().map(scale, [1, 2], return_exceptions=True))
+            for placement in ("job", "run"):
+                with pytest.raises(Exception, match=advice):
+                    submit(lambda: scale.map([1]), placement)
+            assert list(Client().map(scale, [1, 2], machine_globals=["SCALE"])) == [1, 2]
+            assert submit(lambda: scale.map([1], machine_globals=["SCALE"]), "job") == [1]
+            with pytest.warns(UserWarning, match="reads the global `SCALE`"):
+                submit(lambda: scale(1), "job")
     """
-    stdout, stderr = project.run(script, "10", is_script=True)
-    assert stdout == "[1, 2]\n"
-    assert stderr.count("reads the global `SCALE`") == 4, stderr
-    assert "HERE" not in stderr
+    project.run(script, "10", is_script=True)
+
+
+def test_variables_and_secrets_reach_the_function(cluster, project) -> None:
+    value = project.directory.with_name("value")
+    value.write_text("stored-value")
+    assert cluster.founder.run_command("secret", "set", "STORED", "--file", str(value)).code == 0
+    project.run("""
+        os.environ.update(COLOR="${{ red }}", token="local-value")
+        read = lambda name: os.environ[name]
+        names = ["COLOR", "OMP_NUM_THREADS", "token", "STORED"]
+        values = Client().map(read, names, env=["COLOR", "OMP_NUM_THREADS=7"], secrets=["token", "STORED"])
+        assert list(values) == ["${{ red }}", "7", "local-value", "stored-value"]
+        with pytest.raises(ItemFailed, match=r"float: '\\*\\*\\*'"):
+            list(Client().map(lambda name: float(os.environ[name]), ["KEY"], secrets={"KEY": "given-value"}))
+        for option in ("env", "secrets"):
+            with pytest.raises(Exception, match="ABSENT"):
+                Client().map(read, names, **{option: ["ABSENT"]})
+        assert list(Client().map(lambda _, env: env, [1], env="production")) == ["production"]
+    """)
+
+
+@pytest.mark.parametrize("is_script", [True, False])
+def test_an_ignored_input_is_refused_until_it_is_included_or_excluded(project, is_script: bool) -> None:
+    subprocess.run(["git", "init", "-q"], cwd=project.directory, check=True)
+    (project.directory / ".gitignore").write_text("rows/\n")
+    (project.directory / "empty").mkdir()
+    (project.directory / "rows").mkdir()
+    (project.directory / "rows" / "a").touch()
+    os.utime(project.directory / "rows" / "a", (1e9, 1e9))
+    script = """
+        import glob, os, pytest
+        from coterie import Client, task, workflow
+
+        @task
+        def list_times(_):
+            assert os.listdir("empty") == []
+            return [os.path.getmtime(path) for path in glob.glob("rows/*")]
+
+        if __name__ == "__main__":
+            flow = workflow(id="flow")(lambda: list_times.map([1])).build()
+            with pytest.raises(Exception, match="do not travel") as caught:
+                Client().map(list_times, [1])
+            assert 'add include=["rows' in caught.value.hint, caught.value.hint
+            with pytest.raises(Exception, match="do not travel"):
+                Client().submit(flow, placement="job")
+            assert list(Client().map(list_times, [1], include=["rows"])) == [[1e9]]
+            assert list(Client().map(list_times, [1], exclude=["rows"])) == [[]]
+            assert Client().submit(flow, placement="job", include=["rows"]).result() == [[1e9]]
+    """
+    project.run(script, is_script=is_script)
+
+
+def test_a_result_that_cannot_be_decoded_raises(project) -> None:
+    project.run("""
+        create = task(name="create")(lambda _: [1, object()])
+        with pytest.raises(ItemFailed, match="only a pickle") as caught:
+            list(Client().map(create, [1], continue_on_error=True))
+        assert caught.value.encoded[0] == 1
+        with pytest.raises(Exception, match="only a pickle"):
+            Client().submit(workflow(id="flow")(lambda: create.map([1])).build(), placement="job").result()
+    """)
 
 
 def test_a_host_rate_is_a_total_for_each_host(project) -> None:

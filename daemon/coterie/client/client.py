@@ -4,7 +4,7 @@ run = Client().submit(etl.build("https://example.org"), key="nightly-2026-11-21"
 print(run.wait(timeout=600).outputs)
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Unpack, assert_never, overload
 
@@ -64,6 +64,8 @@ class Client:
         source: bool | str | Path = True,
         placement: Literal["run", "job"],
         care: Literal["normal", "careful", "at-most-once"] = "normal",
+        include: Sequence[str] = (),
+        exclude: Sequence[str] = (),
     ) -> Run: ...
     def submit(
         self,
@@ -76,6 +78,8 @@ class Client:
         source: bool | str | Path = True,
         placement: Placement = "local",
         care: Literal["normal", "careful", "at-most-once"] = "normal",
+        include: Sequence[str] = (),
+        exclude: Sequence[str] = (),
     ) -> Any:
         """Submit a workflow. The submission is durable on return, and the workflow continues if this process exits.
 
@@ -88,16 +92,21 @@ class Client:
 
         `key` is an idempotency key, for local placement only: submitting it again returns the first execution. If that
         execution failed and `retry` is set, a new one starts and keeps the completed steps that have not changed.
+        Otherwise, a key that was used with other inputs, arguments or steps is refused.
 
         Lower `priority` values run first. `source` selects the source tree that is uploaded if a step needs one: True
-        for the tree that contains the functions, a path for that tree, or False for none.
+        for the tree that contains the functions, a path for that tree, or False for none. For a `Run`, `include`
+        and `exclude` are as for `map`.
 
         Raise InvalidWorkflow if the workflow is invalid, and UserError if it cannot be submitted.
         """
         match placement:
             case "local":
-                if care != "normal":
-                    raise UserError("`care` is not supported with local placement", "use placement='run' or 'job'")
+                for name, is_set in (("care", care != "normal"), ("include", include), ("exclude", exclude)):
+                    if is_set:
+                        raise UserError(
+                            f"`{name}` is not supported with local placement", "use placement='run' or 'job'"
+                        )
                 return self._execute(what, inputs or {}, key, retry, priority, source)
             case "run" | "job":
                 if key is not None:
@@ -117,6 +126,7 @@ class Client:
                     source is not False,
                     care=care,
                     sender=sender,
+                    sources=prepared.select_sources(include, exclude),
                 )
             case _:
                 assert_never(placement)
@@ -139,9 +149,16 @@ class Client:
         With `more` lists, each call gets one item from each. `keywords` are `max_parallel`, the options of `@task`, and
         arguments for every call. `requirements` are those of `@workflow`, and `source` is as for `submit`.
 
+        These keywords mean what the options of `coterie exec` do, unless the function has a parameter of that name:
+
+        - `env`: variables that every machine can read, as a dict, or as a list of names from this process.
+        - `secrets`: masked variables, in the same forms. A name can also be that of a stored secret.
+        - `include`: patterns for files that travel although Git ignores them.
+        - `exclude`: patterns for files that stay here, and that the function does not need.
+
         The map starts now. A failed item raises `ItemFailed` in its turn, or yields that with `return_exceptions`.
         That exception, Ctrl-C, and closing or dropping the iterator after its first result cancel the remaining items.
-        Raise UserError if the map cannot be submitted, or if no machine can load the function.
+        Raise UserError if the map cannot be submitted, if no machine can load the function, or if an item leaves files.
         """
         from coterie.client.map_following import MapFollower
         from coterie.client.map_submission import submit_map

@@ -10,6 +10,7 @@ from coterie.client.run import Run
 from coterie.formats.documents import RunDocument
 
 if TYPE_CHECKING:
+    from coterie.client.map_sources import MapSources
     from coterie.client.sending import Sender
     from coterie.engine.distributed.document import DistributedPlan
 
@@ -27,6 +28,7 @@ def submit_distributed(
     on_warning: Callable[[str], None] | None = None,
     care: str = "normal",
     sender: "Sender | None" = None,
+    sources: "MapSources | None" = None,
 ) -> Run:
     """Translate the workflow, upload the source tree if a step needs it, and submit the run.
 
@@ -46,7 +48,15 @@ def submit_distributed(
     plan = plan_distribution(spec, inputs, placement=placement, source=with_source, distribution=distribution)
     priority = spec.priority if priority is None else priority
     run = submit_plan(
-        calls, prepared, plan, sender, with_source=with_source, priority=priority, on_warning=on_warning, care=care
+        calls,
+        prepared,
+        plan,
+        sender,
+        with_source=with_source,
+        priority=priority,
+        on_warning=on_warning,
+        care=care,
+        sources=sources,
     )
     return Run(calls, run, spec, placement, plan.notes, prepared.returned)
 
@@ -61,6 +71,8 @@ def submit_plan(
     priority: float,
     on_warning: Callable[[str], None] | None = None,
     care: str = "normal",
+    sources: "MapSources | None" = None,
+    secret_fields: Mapping[str, Any] | None = None,
 ) -> RunDocument:
     from coterie.engine.distributed.document import EVENT
     from coterie.engine.distributed.payload import KEY
@@ -81,9 +93,10 @@ def submit_plan(
         "payload": {KEY: payload},
         "priority": priority,
         "git": {"kind": plan.kind},
+        **(secret_fields or {}),
     }
     if with_source:
-        upload = partial(upload_tree, calls, prepared.tree, artifacts=sender.artifacts)
+        upload = partial(upload_tree, calls, prepared.tree, artifacts=sender.artifacts, sources=sources)
         request["source"] = upload() if on_warning is None else upload(on_warning)
     if sender.artifacts:
         request["artifacts"] = sender.artifacts

@@ -52,7 +52,7 @@ def choose_distribution(
         requirements=read_requirements(prepared.requirements, prepared.tree),
         returned_steps=sorted({handle.step for handle in find_handles([prepared.returned])}),
         returns=_encode_value_of(prepared, placement),
-        queue=QueueOptions(is_at_most_once=care == "at-most-once"),
+        queue=QueueOptions(is_at_most_once=care == "at-most-once", is_strict=True),
     )
     return Distribution(
         lambda job_labels: sum(list_slots(job_labels)),

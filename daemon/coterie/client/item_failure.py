@@ -14,6 +14,7 @@ class ItemFailed(Exception):
 
     `index` and `input` identify it, and `machine` has run its last attempt. `error` is the type and the message of the
     exception, and `traceback` its text. If that exception has a built-in type, this is an instance of it too.
+    If the item has returned a value that this process cannot rebuild, `encoded` has that, with those parts encoded.
     """
 
     index: int
@@ -21,6 +22,7 @@ class ItemFailed(Exception):
     machine: str
     error: str
     traceback: str
+    encoded: Any = None
 
     def __str__(self) -> str:
         text = f"item {self.index} ({reprlib.repr(self.input)}) failed on {self.machine}: {self.error}"

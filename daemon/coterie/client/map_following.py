@@ -62,7 +62,8 @@ class MapFollower:
         self._returns_exceptions = returns_exceptions
         self._source = DaemonList(calls, submitted.run, submitted.job)
         self._archives = ResultReader(calls, submitted.run).archives
-        self._receiver = ValueReceiver(self._archives, submitted.classes)
+        self._problems: list[str] = []
+        self._receiver = ValueReceiver(self._archives, submitted.classes, self._problems.append)
         self._progress = _ProgressLine()
         self._count = 0
         """Of the results that have been yielded."""
@@ -103,11 +104,18 @@ class MapFollower:
             if row.files or row.parts:
                 self._archives.add_record(self._map.job, record)
             document = json.loads(data)
-            return self._receiver.decode(document) if b"$python:" in data else document
-        if self._map.is_tolerant and not self._returns_exceptions:
+            self._problems.clear()
+            value = self._receiver.decode(document) if b"$python:" in data else document
+            if not self._problems:
+                return value
+            error = f"cannot decode its result, which is in the exception's `encoded`: {self._problems[0]}"
+            failure = build_item_failure(row.position, self._map.inputs[row.position], row.machine, error, {})
+            failure.encoded = value
+        elif self._map.is_tolerant and not self._returns_exceptions:
             return None
-        inputs = self._map.inputs
-        failure = build_item_failure(row.position, inputs[row.position], row.machine, row.error, parse_failure(data))
+        else:
+            input_ = self._map.inputs[row.position]
+            failure = build_item_failure(row.position, input_, row.machine, row.error, parse_failure(data))
         if self._returns_exceptions:
             return failure
         raise failure

@@ -4,13 +4,14 @@ import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any, Final, cast
 
 from coterie.client.calls.client import Client
 from coterie.client.distributed import submit_plan
 from coterie.client.distribution import choose_distribution
+from coterie.client.map_variables import read_env, read_secrets
 from coterie.client.request import prepare
 from coterie.client.sending import Sender
 from coterie.engine.decorators import task
@@ -19,6 +20,7 @@ from coterie.engine.distributed.document import plan_map
 from coterie.engine.distributed.job_builder import list_labels
 from coterie.engine.error_classes import ConfigurationFailure
 from coterie.engine.functions.binding import get_parameters
+from coterie.engine.functions.location import unwrap_task
 from coterie.engine.functions.mapping import get_parameter_names, together
 from coterie.engine.functions.stored_values import ValueStore
 from coterie.engine.functions.values import encode_value
@@ -26,11 +28,12 @@ from coterie.engine.model import Json
 from coterie.engine.planning.spec_document import spec_from_json
 from coterie.engine.queue.listing import build_plan, get_child, write_documents
 from coterie.engine.recording import RECORDING, WorkflowBuilder
-from coterie.engine.task_function import TaskFunction
+from coterie.engine.task_function import MAP_OPTIONS, TaskFunction, take_options
 from coterie.lists.plan import ITEMS_MAX, name_list, write_plan
 from coterie_protocols.errors import UserError
 
-_TASK_OPTIONS: Final = frozenset(field.name for field in fields(TaskOptions))
+_TASK_OPTIONS: Final = frozenset(field.name for field in fields(TaskOptions)).difference(MAP_OPTIONS)
+_RUN_OPTIONS: Final = ("env", "secrets", "include", "exclude")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +55,8 @@ def submit_map(
     source: bool | str | Path,
 ) -> SubmittedMap | None:
     """Return None if there are no items. Raise UserError, or TypeError if the arguments do not fit the function."""
+    keywords = dict(keywords)
+    options = take_options(unwrap_task(function), keywords, _RUN_OPTIONS)
     mapped, arguments = _apply_options(function, keywords)
     workflow = _record(mapped, len(lists), arguments, requirements)
     inputs = _list_inputs(mapped, lists)
@@ -59,6 +64,11 @@ def submit_map(
         return None
     sender = Sender(calls)
     prepared = prepare(workflow, None if isinstance(source, bool) else Path(source), sender)
+    env = read_env(options.get("env", ()))
+    secrets, secret_fields = read_secrets(calls, options.get("secrets", ()), prepared.tree)
+    sources = prepared.select_sources(options.get("include", ()), options.get("exclude", ()))
+    values = chain.from_iterable(inputs) if len(lists) > 1 else inputs
+    sources = replace(sources, arguments=[*values, *arguments.values()])
     spec = spec_from_json(prepared.document)
     [step] = spec.steps
     child = get_child(step)
@@ -75,8 +85,19 @@ def submit_map(
         warnings.warn(f"the map waits, because no machine that is online has {wanted}", stacklevel=3)
     prepared.add_checksums()
     has_source = source is not False and prepared.root is not None
-    planned = plan_map(spec_from_json(prepared.document), plan, distribution, source=has_source)
-    run = submit_plan(calls, prepared, planned, sender, with_source=has_source, priority=child.priority)
+    planned = plan_map(
+        spec_from_json(prepared.document), plan, distribution, source=has_source, env=env, secrets=secrets
+    )
+    run = submit_plan(
+        calls,
+        prepared,
+        planned,
+        sender,
+        with_source=has_source,
+        priority=child.priority,
+        sources=sources,
+        secret_fields=secret_fields,
+    )
     return SubmittedMap(run["run"], step.id, inputs, child.tolerated, sender.pickler.classes)
 
 

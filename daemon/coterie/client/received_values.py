@@ -3,7 +3,7 @@
 import json
 import sys
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from coterie.engine.functions.archives import Archives
@@ -14,10 +14,23 @@ from coterie.engine.functions.objects import OBJECT, PICKLE, STORED
 from coterie.engine.functions.values import DATA, Json, as_json, decode_value, get_builders, is_marked
 
 
-class ValueReceiver:
-    """`classes` has those that were sent by value, as `CodePickler.classes` does."""
+def _warn(problem: str) -> None:
+    warnings.warn(f"a value stays encoded: {problem}", stacklevel=1)
 
-    def __init__(self, archives: Archives, classes: Mapping[tuple[str, str], type] | None = None) -> None:
+
+class ValueReceiver:
+    """`classes` has those that were sent by value, as `CodePickler.classes` does.
+
+    A part of a value that cannot be decoded stays encoded, and `on_problem` gets the reason.
+    """
+
+    def __init__(
+        self,
+        archives: Archives,
+        classes: Mapping[tuple[str, str], type] | None = None,
+        on_problem: Callable[[str], None] | None = None,
+    ) -> None:
+        self._on_problem = on_problem or _warn
         self._archives = archives
         self._classes = classes or {}
         self._builders = {**get_builders(), **create_builders(self._find_class)}
@@ -41,13 +54,13 @@ class ValueReceiver:
         return self._find_file(value) or {key: self._replace_objects(entry) for key, entry in value.items()}
 
     def decode(self, document: Json) -> Any:
-        """Return the value itself. A part of it that cannot be decoded stays encoded, with a warning."""
+        """Return the value itself."""
         if not is_marked(document):
             return decode_value(document, self.decode)
         try:
             return self._decode_marked(document)
         except Exception as error:  # noqa: BLE001 - the builders are libraries, and get what another machine has sent
-            warnings.warn(f"a value stays encoded: {error}", stacklevel=1)
+            self._on_problem(str(error))
             return document
 
     def _decode_marked(self, document: dict[str, Json]) -> Any:

@@ -5,9 +5,9 @@ import os
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 from coterie.client.calls.client import Client
 from coterie.formats.nested_steps import iter_all_steps
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import VOLUME_LABEL_PREFIX
 
 if TYPE_CHECKING:
+    from coterie.client.map_sources import MapSources
     from coterie.client.sending import Sender
     from coterie.engine.definition import Requirements
     from coterie.engine.model import Json, WorkflowSpec
@@ -47,13 +49,38 @@ class PreparedWorkflow:
         return self.tree if self.has_tree and needs_source(self.document) else None
 
     def add_checksums(self) -> None:
-        """Let the workers compare the globals that the functions read. Releases before 0.7 reject such a document."""
+        """Let the workers compare the globals that the functions read."""
         from coterie.engine.functions.global_values import measure_globals
 
-        checksums = {name: measure_globals(function, self.tree) for name, function in self.functions.items()}
-        for step in iter_all_steps(self.document["steps"]):
-            if step["type"] == "process" and checksums.get(step["config"].get("function")):
-                step["config"]["checksums"] = checksums[step["config"]["function"]]
+        measure = cache(lambda name, exempt: measure_globals(self.functions[name], self.tree, exempt))
+        for config in self._iter_calls(self.document["steps"]):
+            if checksums := measure(config["function"], tuple(config.get("machine_globals", ()))):
+                config["checksums"] = checksums
+        for config in self._iter_calls(map_["step"] for map_ in self._list_maps()):
+            config["requires_same_globals"] = True
+
+    def _iter_calls(self, steps: "Iterable[Json]") -> "Iterator[dict[str, Json]]":
+        configs = (step["config"] for step in iter_all_steps(steps) if step["type"] == "process")
+        return (config for config in configs if config.get("function") in self.functions)
+
+    def _list_maps(self) -> "list[dict[str, Json]]":
+        return [step["config"] for step in iter_all_steps(self.document["steps"]) if step["type"] == "map"]
+
+    def select_sources(self, include: object = (), exclude: object = ()) -> "MapSources":
+        """Raise UserError unless both are lists of patterns."""
+        from coterie.client.map_sources import MapSources
+        from coterie.engine.definition import parse_strings
+
+        maps = self._list_maps()
+        names = {config["function"] for config in self._iter_calls(map_["step"] for map_ in maps)}
+        labels = (label for step in iter_all_steps(self.document["steps"]) for label in step.get("runs_on", ()))
+        return MapSources(
+            parse_strings("include", include),
+            parse_strings("exclude", exclude),
+            functions=[self.functions[name] for name in sorted(names)],
+            discard=[pattern for map_ in maps for pattern in map_.get("discard", ())],
+            has_volumes=any(label.startswith(VOLUME_LABEL_PREFIX) for label in labels),
+        )
 
 
 def prepare(workflow: object, root: Path | None = None, sender: "Sender | None" = None) -> PreparedWorkflow:
@@ -250,6 +277,7 @@ def upload_tree(
     event: str = "",
     is_long_lived: bool = False,
     artifacts: dict[str, str] | None = None,
+    sources: "MapSources | None" = None,
 ) -> str:
     """Archive and upload the tree at `root`, and return the name to use in the submission.
 
@@ -262,8 +290,7 @@ def upload_tree(
     from coterie.source.directories import pack_attributes
     from coterie.source.home_directories import contains_home
     from coterie.source.requirements import find_requirements
-    from coterie.source.selection import Selection
-    from coterie.source.tree import list_source_files, pack_for_run
+    from coterie.source.tree import pack_for_run
 
     if contains_home(root):
         raise UserError(f"the source tree would be all of {root}", "move the workflow into its own directory")
@@ -276,8 +303,9 @@ def upload_tree(
         if workflow:
             skipped = pack(root, tar, [workflow], is_plain)
         else:
-            selection = Selection(root.resolve())
-            skipped = selection.pack(tar, set(list_source_files(root)), ()).skipped
+            from coterie.client.map_sources import MapSources
+
+            selection, skipped = (sources or MapSources()).pack(root, tar)
             if artifacts is not None:
                 attributes = Path(directory) / "attributes.zip"
                 pack_attributes(selection, attributes)

@@ -99,12 +99,20 @@ class Run:
         The value of a `coterie: 1` file is its outputs. Results are JSON, except for files, arrays and tables.
         Raise UserError if the result is unavailable.
         """
+        from coterie.client.run_results import ResultReader
+
+        problems: list[str] = []
+        reader = ResultReader(self._calls, self.id, problems.append) if self.document.get("maps") else self._reader
         if step is None:
-            return self.wait()._resolve_returned()
-        completed = self.refresh()._list_completed()
-        if step not in completed:
+            value = self.wait()._resolve_returned(reader)
+        elif outputs := self.refresh()._list_completed().get(step):
+            value = reader.read_result(outputs)
+        else:
             raise UserError(f"no step {step!r} has completed in {self.id}", "for a map's items, use items()")
-        return self._reader.read_result(completed[step])
+        if problems:
+            problem = strip_control_characters(problems[0])
+            raise UserError(f"cannot decode the result: {problem}", "`results` and `items()` have it in encoded form")
+        return value
 
     def items(self, step: str) -> "list[ItemResult]":
         """Return all items of a map in the order of its input, even if the run failed. This needs placement "job".
@@ -115,19 +123,19 @@ class Run:
         dispatcher = next((job for job in dispatchers if job.removesuffix(DISPATCH_SUFFIX) == step), None)
         return list(self._reader.read_items(step, dispatcher))
 
-    def _resolve_returned(self) -> Any:
+    def _resolve_returned(self, reader: "ResultReader") -> Any:
         from coterie.engine.distributed.payload import WORKFLOW_JOB_ID
         from coterie.engine.functions.values import to_json_or_document
         from coterie.engine.recording import resolve_handles
 
         completed = self._list_completed()
-        read_returned = cache(self._reader.read_returned)
+        read_returned = cache(reader.read_returned)
         is_one_job = [job["id"] for job in self.document["jobs"]] == [WORKFLOW_JOB_ID]
 
         def read(step: str) -> Any:
             if self._placement == "run" or (is_one_job and step not in completed):
                 return read_returned().get(step)
-            return self._reader.read_result(completed[step]) if step in completed else None
+            return reader.read_result(completed[step]) if step in completed else None
 
         if self._spec is not None and self._returned is None:
             return self.outputs or None

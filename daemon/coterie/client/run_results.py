@@ -4,7 +4,7 @@ import atexit
 import json
 import shutil
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property, partial
 from pathlib import Path
@@ -38,7 +38,8 @@ class ItemResult:
 class ResultReader:
     """Returns results as `ValueReceiver.to_json` does. The methods raise UserError if a result is unavailable."""
 
-    def __init__(self, calls: Client, run: str) -> None:
+    def __init__(self, calls: Client, run: str, on_problem: Callable[[str], None] | None = None) -> None:
+        self._on_problem = on_problem
         self._calls = calls
         self._run = run
         self._downloads: dict[str, Path] = {}
@@ -98,7 +99,7 @@ class ResultReader:
 
     @cached_property
     def _receiver(self) -> ValueReceiver:
-        return ValueReceiver(self.archives)
+        return ValueReceiver(self.archives, on_problem=self._on_problem)
 
     def _download(self, artifact: str) -> Path:
         if artifact not in self._downloads:

@@ -38,6 +38,9 @@ class TaskOptions:
     machine needs, and `batch_size` is the most items of a map that a worker takes at a time.
 
     `state` names a directory that passes to the next run. The task finds it in `current_context().state_dir`.
+
+    A distributed map fails if the task reads a global that differs on a machine, unless `machine_globals` names it. It
+    also fails if an item leaves a file behind, unless that matches one of the `.gitignore` patterns in `discard`.
     """
 
     timeout: float | None = None
@@ -57,6 +60,8 @@ class TaskOptions:
     runs_on: str | Sequence[str] = ()
     state: str | None = None
     host_rate: str | None = None
+    machine_globals: str | Sequence[str] = ()
+    discard: str | Sequence[str] = ()
 
     def retry_config(self) -> RetryConfig:
         """Return the retry policy from `retry` or `max_retries`. Raise UserError if both are set or one is invalid."""
@@ -71,6 +76,14 @@ class TaskOptions:
         if self.max_retries is not None:
             return RetryConfig(max_attempts=self.max_retries + 1)
         return (self.retry or NO_RETRY).normalize()
+
+
+def parse_strings(option: str, value: Any) -> list[str]:
+    """Accept one string or path, or several. Raise UserError."""
+    entries = value if isinstance(value, list | tuple | set | frozenset) else [value]
+    if not all(isinstance(entry, str | os.PathLike) and entry for entry in entries):
+        raise UserError(f"{option} must be a list of strings that are not empty")
+    return list(map(str, entries))
 
 
 def parse_distribution_options(options: TaskOptions) -> dict[str, Any]:
@@ -155,6 +168,8 @@ class Task(TaskOptions):
             return {}
         name = self.function if isinstance(self.function, str) else name_of(self.function)
         call: dict[str, Json] = {"function": name}
+        if self.machine_globals:
+            call["machine_globals"] = parse_strings("machine_globals", self.machine_globals)
         if self.args is not None:
             call["args"] = [encode_argument(value, leaf) for value in self.args]
         if self.kwargs is not None:
@@ -338,3 +353,5 @@ class TaskOptionTypes(TypedDict, total=False):
     runs_on: str | Sequence[str]
     state: str | None
     host_rate: str | None
+    machine_globals: str | Sequence[str]
+    discard: str | Sequence[str]

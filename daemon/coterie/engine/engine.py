@@ -16,6 +16,7 @@ from coterie.engine import commands, explanations
 from coterie.engine.admission.admission import StepAdmission
 from coterie.engine.definition import Workflow
 from coterie.engine.executor.host import ExecutionHost
+from coterie.engine.executor.keys import require_same_call
 from coterie.engine.executor.loop_watchdog import watch_loop
 from coterie.engine.executor.plan_cache import build_validated_plan
 from coterie.engine.executor.state import EngineCore, ExecutionObserver, NullOutputSink, OutputSink
@@ -25,7 +26,7 @@ from coterie.engine.functions.location import check_not_importing
 from coterie.engine.journal.port import ExecutionRecord, Journal
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.log import log
-from coterie.engine.model import RUN_ENDED, InputSpec, Json, WorkflowSpec
+from coterie.engine.model import RUN_ENDED, InputSpec, Json, WorkflowSpec, validate_inputs
 from coterie.engine.outcome import STORED_RESULT_NOTICE, StepResults, WorkflowResult, WorkflowStatus, build_status
 from coterie.engine.planning.plan import ExecutionPlan
 from coterie.engine.settings import EngineSettings
@@ -177,7 +178,8 @@ class WorkflowEngine:
 
         A `key` makes the call idempotent: an interrupted execution with that key is resumed, and a finished one returns
         its stored result. With `retry`, its failed and cancelled steps are retried first. If the workflow has changed
-        since, the retry is a new execution that reuses the completed, unchanged steps.
+        since, the retry is a new execution that reuses the completed, unchanged steps. Otherwise, a key that was used
+        with other inputs, arguments or steps is refused.
 
         Raise InvalidWorkflow, ExecutionQueueFull, DuplicateKey or UserError. Step failures are reported in the result,
         not raised.
@@ -192,9 +194,9 @@ class WorkflowEngine:
                 priority=priority,
                 planned=planned,
             )
+            require_same_call(self.submissions, request, may_renew=retry)
             record = self.submissions.accept(request)
             if record.state not in ("failed", "cancelled"):
-                self._warn_if_plan_differs(record, planned.hash)
                 return await self.perform(record)
             if not retry:
                 log.warning(
@@ -202,7 +204,7 @@ class WorkflowEngine:
                     *(record.workflow, record.state, record.key),
                 )
                 return replace(self.result(record.id), reason=f"{record.reason} ({STORED_RESULT_NOTICE})", earlier=True)
-            if record.plan_hash != planned.hash:
+            if record.plan_hash != planned.hash or record.inputs != validate_inputs(planned.spec, request.inputs):
                 return await self.perform(commands.renew(self.submissions, record, request))
             return await self.retry_workflow(record.id)
 
@@ -212,14 +214,6 @@ class WorkflowEngine:
         """Register and run a workflow. Several threads may call this concurrently, even with the same workflow ID."""
         async with self._lock_for_execution():
             return await self.execute_workflow(self.add_workflow(workflow).id, key=key, retry=retry)
-
-    def _warn_if_plan_differs(self, record: ExecutionRecord, plan_hash: str) -> None:
-        # Without a store, plans refer to in-process objects by numbers that differ each time, so hashes never match.
-        if self.core.durable and record.plan_hash != plan_hash:
-            log.warning(
-                "key %r belongs to a different plan of %s, whose result is returned; use a new key for new arguments",
-                *(record.key, record.workflow),
-            )
 
     async def perform(self, record: ExecutionRecord) -> WorkflowResult:
         """Run an accepted execution to completion, or wait for it if it is already running in this engine."""

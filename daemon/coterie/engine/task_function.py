@@ -1,12 +1,12 @@
 """The wrapper that `@task` returns."""
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from dataclasses import fields
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, Unpack, cast, overload
 
-from coterie.engine.definition import Item, TaskOptions, parse_distribution_options
-from coterie.engine.functions.binding import check_call
+from coterie.engine.definition import Item, TaskOptions, parse_distribution_options, parse_strings
+from coterie.engine.functions.binding import check_call, get_parameters
 from coterie.engine.functions.mapping import get_parameter_names, together
 from coterie.engine.handle import Handle
 from coterie.engine.model import Json, StepSpec
@@ -22,6 +22,8 @@ Rest = ParamSpec("Rest")
 Awaited = TypeVar("Awaited")
 
 _OPTIONS: Final = frozenset(field.name for field in fields(TaskOptions))
+MAP_OPTIONS: Final = ("machine_globals", "discard")
+"""The options of a task that its `map` takes too."""
 
 
 class TaskFunction(Generic[P, R]):
@@ -89,9 +91,11 @@ class TaskFunction(Generic[P, R]):
         """Call the task for each of `items` (a list or a Handle of one) and return the results in item order.
 
         At most `max_parallel` calls run at a time; 0 means no limit. With `more` lists, each call gets one item from
-        each: `add.map([1, 2], [10, 20])` returns [11, 22]. `kwargs` are passed to every call. Raise ValueError if the
-        lists differ in length.
+        each: `add.map([1, 2], [10, 20])` returns [11, 22]. `kwargs` are passed to every call, except the task's options
+        `machine_globals` and `discard`. Raise ValueError if the lists differ in length.
         """
+        if options := take_options(self.fn, kwargs, MAP_OPTIONS):
+            return self.options(**options).map(items, *more, max_parallel=max_parallel, **kwargs)
         lists = (items, *more)
         check_call(self.task_name, self.fn, (*self._owner, *[None] * len(lists)), kwargs)
         names = get_parameter_names(self.fn, len(lists), len(self._owner))
@@ -113,6 +117,8 @@ class TaskFunction(Generic[P, R]):
         )
         inner = builder.workflow.step_of(call)
         config: dict[str, Json] = {"items": arguments, "step": inner, "max_parallel": max_parallel}
+        if call.discard:
+            config["discard"] = parse_strings("discard", call.discard)
         builder.workflow.add_step(StepSpec(id=step, type="map", needs=tuple(needs), config=config))
         return Handle(builder, step)
 
@@ -131,6 +137,21 @@ class TaskFunction(Generic[P, R]):
             raise AttributeError(f"a task has no attribute {name!r}: {hint}", name=name, obj=self)
 
 
+def take_options(function: Callable[..., Any], keywords: dict[str, Any], names: Collection[str]) -> dict[str, Any]:
+    """Remove and return the keywords with these `names`. One that names a parameter is an argument, and stays.
+
+    Raise UserError if a keyword could be either.
+    """
+    parameters = get_parameters(function)
+    taken = [name for name in names if name in keywords and (parameters is None or name not in parameters.names)]
+    if taken and parameters is not None and parameters.has_var_keyword:
+        raise UserError(
+            f"`{taken[0]}` is an option of maps, but the function takes any keyword",
+            f"map functools.partial(function, {taken[0]}=...) to pass it, or a lambda that calls it to set the option",
+        )
+    return {name: keywords.pop(name) for name in taken}
+
+
 def check_options(options: Mapping[str, Any]) -> None:
     """Raise UserError for unknown task options or invalid values."""
     unknown = sorted(set(options) - _OPTIONS)
@@ -139,6 +160,8 @@ def check_options(options: Mapping[str, Any]) -> None:
     parsed = TaskOptions(**cast("Any", options))
     parsed.retry_config()
     parse_distribution_options(parsed)
+    for name in MAP_OPTIONS:
+        parse_strings(name, options.get(name, ()))
     undo = options.get("compensate")
     if undo is not None and not callable(undo) and not isinstance(undo, str):
         raise UserError(f"compensate must be a function that undoes the task, got {undo!r}")

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.cli.cluster.secrets import filter_by_repository
+from coterie.client.stored_values import filter_by_repository
 from coterie.cluster.health_checks import HealthChecks
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.repository_records import delete_repository, save_repository

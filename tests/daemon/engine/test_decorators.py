@@ -470,8 +470,8 @@ def test_workflow_with_a_store_resumes_by_key(tmp_path: Path, caplog: pytest.Log
     assert "nightly already ended as failed with key 'monday' and was not run again" in caplog.text
     assert nightly.options(store=tmp_path / "etl.db", key="monday", retry=True)("monday") == "monday"
     assert ran == ["monday", "failed"]
-    assert monday("tuesday") == "monday"
-    assert "key 'monday' belongs to a different plan of nightly" in caplog.text
+    with pytest.raises(UserError, match=r"the key 'monday' belongs to .* with other arguments"):
+        monday("tuesday")
     with pytest.raises(UserError, match="a key requires a store"):
         nightly.options(key="monday")("monday")
 

@@ -155,6 +155,13 @@ def test_an_invalid_option_is_named(options) -> None:
         task(**options)
 
 
+def test_a_keyword_that_names_a_parameter_is_no_option_of_the_map() -> None:
+    assert task(lambda number, discard: discard).map([1], discard=2) == [2]
+    assert task(lambda number: number).map([1], discard="*.log", machine_globals=["KEY"]) == [1]
+    with pytest.raises(UserError, match="takes any keyword"):
+        task(lambda number, **options: number).map([1], discard="*.log")
+
+
 @pytest.mark.parametrize("has_store", [False, True])
 def test_a_file_is_a_path_in_one_process(tmp_path, has_store: bool) -> None:
     (tmp_path / "a").write_text("text")

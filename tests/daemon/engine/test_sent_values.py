@@ -146,15 +146,51 @@ def use_globals():
     return read_scale(), KEY, HERE, os.sep
 
 
+def name_changed(checksums, tree):
+    return {path.partition(":")[2] for path in find_changed_globals(checksums, tree)}
+
+
+def test_only_globals_that_really_differ_on_another_machine_are_found(tmp_path, monkeypatch) -> None:
+    text = f"""
+import logging, os, re, tempfile, threading, urllib.request, pandas
+from pathlib import Path
+SAME = (logging.getLogger(__name__), threading.Lock(), re.compile("a"), urllib.request.build_opener())
+LOG, LOCK, PATTERN, SESSION = SAME
+HERE, DATA = os.path.dirname(__file__), Path(__file__).resolve().parent / "data"
+CACHE, SCRATCH = Path.home() / ".cache", tempfile.gettempdir() + "/scratch"
+FIXED = "{tmp_path}/here/home/fixed"
+MODEL, TABLE, OTHER_TABLE = None, pandas.DataFrame([1]), pandas.DataFrame([1])
+def work(): return SAME, LOG, LOCK, PATTERN, SESSION, HERE, DATA, CACHE, SCRATCH, FIXED, MODEL, TABLE, OTHER_TABLE
+"""
+
+    def load(machine: Path, spelling: str):
+        (machine / "tree").mkdir(parents=True)
+        (machine / "tree" / "usual.py").write_text(text)
+        monkeypatch.setenv("HOME", str(machine / "home"))
+        monkeypatch.setattr("tempfile.tempdir", str(machine / "tmp"))
+        monkeypatch.syspath_prepend(f"{machine}/{spelling}")
+        sys.modules.pop("usual", None)
+        return import_module("usual")
+
+    module = load(tmp_path / "here", "tree/../tree")
+    module.MODEL = object()
+    module.OTHER_TABLE *= 2
+    checksums = measure_globals(module.work, tmp_path / "here/tree")
+    load(tmp_path / "there", "tree")
+    assert name_changed(checksums, tmp_path / "there/tree") == {"MODEL", "OTHER_TABLE"}
+    del sys.modules["usual"]
+
+
 def test_only_the_plain_globals_that_a_function_reads_are_compared(monkeypatch) -> None:
     tree = Path(__file__).parent
     checksums = measure_globals(use_globals, tree)
     assert {name.partition(":")[2] for name in checksums} == {"OPTIONS.scale", "KEY", "HERE"}
-    assert max(checksums.values()) < 2**16
+    assert max(map(max, checksums.values())) < 2**16
+    assert set(measure_globals(use_globals, tree, ["OPTIONS", f"{__name__}.KEY"])) == {f"{__name__}:HERE"}
     monkeypatch.setitem(globals(), "HERE", Path("/elsewhere/data"))
     monkeypatch.setitem(globals(), "OPTIONS", Namespace(scale=10, output="b"))
     monkeypatch.delitem(globals(), "KEY")
-    assert set(find_changed_globals(checksums, Path("/elsewhere"))) == {"OPTIONS.scale", "KEY"}
+    assert name_changed(checksums, Path("/elsewhere")) == {"OPTIONS.scale", "KEY"}
 
 
 def test_values_that_callables_have_got_at_the_import_are_compared(tmp_path, monkeypatch) -> None:
@@ -174,7 +210,7 @@ def work(number, factor=SCALE): return by_partial(number), by_closure(number), u
     checksums = measure_globals(import_module("bound_values").work.fn, tmp_path)
     monkeypatch.setenv("SCALE", "1")
     del sys.modules["bound_values"]
-    assert set(find_changed_globals(checksums, tmp_path)) == {"work", "by_partial", "by_closure"}
+    assert name_changed(checksums, tmp_path) == {"work", "by_partial", "by_closure"}
     del sys.modules["bound_values"]
 
 

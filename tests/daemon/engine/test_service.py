@@ -59,7 +59,8 @@ async def test_retry_of_a_failed_key_reuses_unchanged_steps(tmp_path: Path) -> N
         )
         assert (await wait_until_finished(executions, failed.id)).status == "failed"
         fixed = make_workflow_document(unchanged, make_shell_step("load", "true", "kept"))
-        assert (await executions.submit(ExecutionSubmission(fixed, **key_option))).id == failed.id
+        with pytest.raises(UserError, match="other arguments or steps"):
+            await executions.submit(ExecutionSubmission(fixed, **key_option))
         retried = await executions.submit(ExecutionSubmission(fixed, **key_option, retry=True))
         assert retried.id != failed.id
         assert (await wait_until_finished(executions, retried.id)).status == "completed"

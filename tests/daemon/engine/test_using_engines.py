@@ -15,16 +15,17 @@ import anyio
 import anyio.lowlevel
 import pytest
 
+from coterie import Task, Workflow
 from coterie.client.workflow_function import workflow
 from coterie.engine.context import current_context
 from coterie.engine.decorators import task
-from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.results import CACHED_BYTES_MAX, ResultStore
 from coterie.engine.executor.submissions import CACHED_RESULTS_MAX
 from coterie.engine.functions.worker_handle import WorkerProcess
 from coterie.engine.journal.port import ExecutionRecord, StepRow
 from coterie.engine.journal.sqlite_journal import SqliteJournal
+from coterie.engine.model import InputSpec
 from coterie.engine.outcome import WorkflowFailed
 from coterie.engine.retry import RetryConfig
 from coterie.engine.settings import EngineSettings
@@ -389,8 +390,26 @@ def test_interrupted_key_warns_that_it_keeps_its_arguments(tmp_path: Path, caplo
     interrupted: anyio.CancelScope
     anyio.run(begin)
     assert not caplog.text
-    assert nightly("tuesday") == "monday"
-    assert "key 'night' belongs to a different plan of nightly" in caplog.text
+    with pytest.raises(UserError, match="other arguments"):
+        nightly("tuesday")
+    load = load.options(timeout=60)
+    assert nightly("monday") == "monday"
+
+
+async def test_a_key_is_refused_for_other_inputs_and_objects_without_a_store() -> None:
+    engine = WorkflowEngine()
+    flow = workflow(id="w")(lambda path: task(str)(path))
+    assert (await engine.execute_built(flow.build(Path("a")), key="k")).ok
+    assert (await engine.execute_built(flow.build(Path("a")), key="k")).ok
+    declared = Workflow("declared", inputs=[InputSpec("day")])
+    declared.add_task(Task("name", str, args=["${{ inputs.day }}"]))
+    engine.add_workflow(declared)
+    for _ in range(2):
+        assert (await engine.execute_workflow("declared", {"day": "monday"}, key="day")).ok
+    with pytest.raises(UserError, match="other arguments"):
+        await engine.execute_workflow("declared", {"day": "tuesday"}, key="day")
+    with pytest.raises(UserError, match="other arguments"):
+        await engine.execute_built(flow.build("b"), key="k")
 
 
 def test_calls_that_waited_for_another_thread_run_concurrently() -> None:

@@ -2,9 +2,8 @@
 
 import shlex
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
-from typing import TypeVar
 
 import click
 
@@ -36,7 +35,8 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 from coterie.cli.workflow.secret_options import SecretsAndVariables, prompt_secret, warn_unset_secrets
 from coterie.client.calls.client import Client, ValueKind
 from coterie.client.calls.connection import quote_segment
-from coterie.formats.documents import EnvironmentDocument, ValueDocument, ValuesDocument
+from coterie.client.stored_values import filter_by_repository as filter_by_repository
+from coterie.formats.documents import ValueDocument, ValuesDocument
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secrets.secret_validation import (
@@ -45,9 +45,7 @@ from coterie_protocols.workflow.secrets.secret_validation import (
     VALUE_BYTES_MAX,
     validate_name,
 )
-from coterie_protocols.workflow.secrets.value_scopes import rank_scope
 
-Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
 SECRET_ARGUMENT_ERROR = (
     "do not pass a secret as an argument: it would appear in the shell history and the process list",
     "`coterie secret set NAME` prompts for the value, or reads it from --file or stdin: coterie secret set NAME < FILE",
@@ -412,16 +410,3 @@ def _build_secret_hints(workflow: str) -> Mapping[str, str]:
         for secret, names in find_environments_by_secret(workflow).items()
         if names
     }
-
-
-def filter_by_repository(values: Sequence[Scoped], names: Sequence[str]) -> list[Scoped]:
-    """Return the entries that are visible to the repository identified by `names`.
-
-    Entries for all repositories come first, so that a later, more specific entry can override them.
-    """
-    current: list[Scoped] = [entry for entry in values if not entry["is_orphaned"]]
-    patterns: list[Scoped] = [entry for entry in current if not set(names).isdisjoint(entry["matches"])]
-    patterns.sort(key=lambda entry: (entry["is_shared"], rank_scope(entry["repository"])))
-    own: list[Scoped] = [entry for name in names for entry in current if entry["repository"] == name]
-    common: list[Scoped] = [entry for entry in current if not entry["repository"]]
-    return common + patterns + own

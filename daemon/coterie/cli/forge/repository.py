@@ -265,7 +265,7 @@ def _print_warnings(client: Client, repository: RepositoryDocument) -> None:
         list_environment_rules,
         warn_about_closed_environments,
     )
-    from coterie.cli.cluster.secrets import filter_by_repository
+    from coterie.client.stored_values import filter_by_repository
 
     for warning in _list_warnings(repository):
         print_message(f"warning: {warning}")
@@ -295,7 +295,7 @@ def _print_warnings(client: Client, repository: RepositoryDocument) -> None:
 
 
 def _warn_about_local_secrets(client: Client, names: Sequence[str]) -> None:
-    from coterie.cli.cluster.secrets import filter_by_repository
+    from coterie.client.stored_values import filter_by_repository
 
     secrets = filter_by_repository(client.list_values("secret")["values"], names)
     if local := ", ".join(sorted({entry["name"] for entry in secrets if not entry["is_shared"]})):

@@ -105,13 +105,22 @@ def plan_distribution(
     return DistributedPlan(_encode(spec, jobs), payload, choose_kind(spec, placement), list_caveats(spec, placement))
 
 
-def plan_map(spec: WorkflowSpec, plan: Plan, distribution: Distribution, *, source: bool) -> DistributedPlan:
+def plan_map(
+    spec: WorkflowSpec,
+    plan: Plan,
+    distribution: Distribution,
+    *,
+    source: bool,
+    env: Mapping[str, str] | None = None,
+    secrets: Sequence[str] = (),
+) -> DistributedPlan:
     """Like `plan_distribution`, for a workflow whose only step is a map, and whose list the caller uploads."""
     make_plan(spec, check_step=StepExecutorFactory.check_step)
     check_distributable(spec, "job")
     builder = _create_builder(spec, spec.steps, distribution, source)
-    options = replace(distribution.options, queue=QueueOptions(builder.fleets, has_exact_results=True))
-    return DistributedPlan(_encode(spec, builder.build_list(plan)), build_payload(spec, {}, options), "map")
+    queue = QueueOptions(builder.fleets, has_exact_results=True, is_strict=True, env=env or {})
+    payload = build_payload(spec, {}, replace(distribution.options, queue=queue))
+    return DistributedPlan(_encode(spec, builder.build_list(plan, secrets)), payload, "map")
 
 
 def _encode(spec: WorkflowSpec, jobs: Mapping[str, Job]) -> str:

@@ -82,10 +82,11 @@ class JobBuilder:
                 jobs[step.id] = self._build_step_job(step, list_labels([step]), self._build_setup([step]))
         return jobs
 
-    def build_list(self, plan: Plan) -> dict[str, Job]:
+    def build_list(self, plan: Plan, secrets: Sequence[str]) -> dict[str, Job]:
         """Return the jobs of a run that starts with the list of its only step."""
         [step] = self.spec.steps
         pilots = self._build_pilots(step, plan, str(count_lanes(plan)))
+        pilots["steps"][-1]["env"] |= {name: _wrap(f"secrets.{name}") for name in secrets}
         return {step.id: self._build_dispatcher(step), step.id + BATCH_SUFFIX: pilots}
 
     def _build_queue(self, step: StepSpec) -> dict[str, Job]:

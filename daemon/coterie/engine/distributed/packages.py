@@ -34,7 +34,9 @@ def main() -> int:
     event = json.loads(Path(os.environ["GITHUB_EVENT_PATH"]).read_bytes())
     requirements = event["coterie"]["options"]["requirements"]
     if sys.argv[1] == "install":
-        return install(requirements, Path.home() / ENVIRONMENT_DIR)
+        directory = Path.home() / ENVIRONMENT_DIR
+        os.environ.update((event["coterie"]["options"].get("queue") or {}).get("env", {}))
+        return install(requirements, directory)
     Path(os.environ["GITHUB_OUTPUT"]).write_text(f"key={compute_key(requirements)}\n")
     return 0
 

@@ -62,6 +62,10 @@ class QueueOptions:
     is_at_most_once: bool = False
     has_exact_results: bool = False
     """Whether only the caller reads the results, as with `Client.map`."""
+    is_strict: bool = False
+    """Whether an item that leaves files fails its map. Releases before 0.8.0 do not set it."""
+    env: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The variables of the pilots."""
 
 
 @dataclass(frozen=True, slots=True)

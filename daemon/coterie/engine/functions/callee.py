@@ -3,12 +3,14 @@
 Worker processes import this module, so it may depend only on the standard library.
 """
 
+import json
 import sys
 from collections.abc import Callable
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final
 
+from coterie.engine.error_classes import ConfigurationFailure
 from coterie.engine.functions.binding import (
     Arguments,
     bind_arguments,
@@ -24,7 +26,7 @@ from coterie.engine.functions.values import decode_value
 FUNCTIONS_MAX: Final = 1024
 _CHANGED_GLOBAL: Final = (
     "a task reads the global `{}`, which has or uses another value on a machine than here, because the machine imports "
-    "the module again; pass that value as an argument, unless it is a secret"
+    "the module again; pass that value as an argument, or name it in machine_globals=[...] if it may differ"
 )
 
 
@@ -46,8 +48,8 @@ class Callee:
         return resolve_arguments(self._parameters, self._args, self._kwargs, self._results.__getitem__, item)
 
 
-_COMPARED: Final[set[str]] = set()
-"""The globals that this process has compared. Calls may have changed them since."""
+_IS_CHANGED: Final[dict[str, bool]] = {}
+"""For the globals that this process has compared. It does so once, because calls may change them."""
 
 
 def _load(message: dict[str, Any]) -> Callable[..., Any]:
@@ -58,14 +60,26 @@ def _load(message: dict[str, Any]) -> Callable[..., Any]:
         if source_dir is not None:
             add_source(Path(source_dir))
         function = unwrap_task(unpickle_value(message["code"]))
-    checksums = {name: checksum for name, checksum in message["checksums"].items() if name not in _COMPARED}
+    _compare_globals(message)
+    return function
+
+
+def _compare_globals(message: dict[str, Any]) -> None:
+    checksums = {path: checksum for path, checksum in message["checksums"].items() if path not in _IS_CHANGED}
     if checksums:
         from coterie.engine.functions.global_values import find_changed_globals
 
-        _COMPARED.update(checksums)
-        for name in find_changed_globals(checksums, Path(source_dir or ".")):
-            sys.stdout.write(f"\n{WARNING_PREFIX}{_CHANGED_GLOBAL.format(name)}\n")
-    return function
+        changed = set(find_changed_globals(checksums, Path(message["source_dir"] or ".")))
+        _IS_CHANGED.update({path: path in changed for path in checksums})
+    names = sorted({path.partition(":")[2] for path in message["checksums"] if _IS_CHANGED[path]})
+    if names and message["requires_same_globals"]:
+        raise ConfigurationFailure(
+            f"the function reads globals that differ on the machine; pass their values as arguments, or if they may "
+            f"differ, add machine_globals={json.dumps(names, ensure_ascii=False)}",
+            detail="",
+        )
+    for name in names:
+        sys.stdout.write(f"\n{WARNING_PREFIX}{_CHANGED_GLOBAL.format(name)}\n")
 
 
 @lru_cache(maxsize=FUNCTIONS_MAX)

@@ -1,4 +1,4 @@
-"""Notices the plain globals that have other values where a function's module is imported again.
+"""Finds the plain globals that have other values where a function's module is imported again.
 
 Only checksums travel. They are so short that many values match each, because a value may be a key.
 Worker processes import this module, so it may depend only on the standard library.
@@ -8,7 +8,9 @@ import dis
 import hashlib
 import os
 import sys
-from collections.abc import Iterator, Mapping
+import tempfile
+from collections import deque
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
@@ -29,15 +31,19 @@ DEPTH_MAX: Final = 8
 """Deeper parts of a value do not count."""
 _MISSING: Final = object()
 _PRINTABLE: Final = frozenset(
-    {"NoneType", "bool", "int", "float", "complex", "bytes", "range", "Decimal", "Fraction", "Pattern", "UUID"}
-    | {"date", "datetime", "time", "timedelta"}
+    {"NoneType", "bool", "int", "float", "complex", "bytes", "bytearray", "range", "Decimal", "Fraction", "Pattern"}
+    | {"UUID", "date", "datetime", "time", "timedelta"}
 )
 """The names of the types whose `repr` is the same in every process."""
 _OPTION_TYPES: Final = frozenset({"Namespace", "SimpleNamespace", "Values"})
 
 
-def measure_globals(function: Any, tree: Path) -> dict[str, int]:
-    """Return the checksums of what a function and the project's functions that it uses read, by `module:name`."""
+Checksums = Mapping[str, int | list[int]]
+"""By `module:name`. A value with a path has two, because that can be fixed, or depend on the machine's directories."""
+
+
+def measure_globals(function: Any, tree: Path, exempt: Collection[str] = ()) -> Checksums:
+    """Return those of what a function and the project's functions that it uses read, except the `exempt` names."""
     search = _Search(_Project(tree))
     search.add(function)
     module = getattr(function, "__module__", None)
@@ -47,22 +53,41 @@ def measure_globals(function: Any, tree: Path) -> dict[str, int]:
         search.read[f"{get_importable_name(str(module))}:{name}"] = vars(sys.modules[str(module)])[name]
     while search.pending:
         search.visit(search.pending.pop())
-    checksums = {
-        name: search.project.compute_checksum(value) for name, value in search.read.items() if not search.assigns(name)
-    }
-    return {name: checksum for name, checksum in checksums.items() if checksum is not None}
+    compared = (path for path in search.read if not search.assigns(path) and not _is_named(path, exempt))
+    checksums = {path: _compute_checksums(search.read[path], tree) for path in compared}
+    return {path: sorted(found) for path, found in checksums.items() if found}
 
 
-def find_changed_globals(checksums: Mapping[str, int], tree: Path) -> Iterator[str]:
-    """Yield the names, without their modules, of those that are different or missing in this process."""
+def _is_named(path: str, names: Collection[str]) -> bool:
+    """A name can begin with its module, and an object stands for its attributes."""
+    module, _, name = path.partition(":")
+    return any(f"{name}.".startswith(other.removeprefix(f"{module}.") + ".") for other in names)
+
+
+def _compute_checksums(value: Any, tree: Path) -> set[int]:
+    """Return none for code. Of an object that is not plain, such as a session, only its presence counts."""
+    if value is _MISSING:
+        return set()
     project = _Project(tree)
-    for path, checksum in checksums.items():
+    texts = [project.print(value, DEPTH_MAX)]
+    if project.has_replaced_path:
+        texts.append(_Project(tree, keeps_paths=True).print(value, DEPTH_MAX))
+    if texts[0] is None:
+        if callable(value) or isinstance(value, ModuleType):
+            return set()
+        texts = ["object"]
+    return {int.from_bytes(hashlib.sha256(ascii(text).encode()).digest()[:CHECKSUM_BYTES]) for text in texts}
+
+
+def find_changed_globals(checksums: Checksums, tree: Path) -> Iterator[str]:
+    """Yield the keys of those that are different or missing in this process."""
+    for path, expected in checksums.items():
         module, _, name = path.partition(":")
         value: Any = import_step_module(module)
         for attribute in name.split("."):
             value = _get_attribute(value, attribute)
-        if project.compute_checksum(value) != checksum:
-            yield name
+        if _compute_checksums(value, tree).isdisjoint([expected] if isinstance(expected, int) else expected):
+            yield path
 
 
 def _get_attribute(owner: Any, name: str) -> Any:
@@ -90,9 +115,11 @@ def _list_bound_values(value: Any) -> list[Any]:
     return bound
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Project:
     tree: Path
+    keeps_paths: bool = False
+    has_replaced_path: bool = False
 
     def has_module(self, name: object) -> bool:
         file = getattr(sys.modules.get(str(name)), "__file__", None)
@@ -108,35 +135,48 @@ class _Project:
         kind = value if isinstance(value, type) else type(value)
         return not issubclass(kind, Enum) and (kind.__name__ in _OPTION_TYPES or self.has_module(kind.__module__))
 
-    def compute_checksum(self, value: Any) -> int | None:
-        """Return None for a value that is not plain."""
-        text = self._print(value, DEPTH_MAX)
-        digest = hashlib.sha256(ascii(text).encode()).digest()
-        return None if text is None else int.from_bytes(digest[:CHECKSUM_BYTES])
+    def _replace_paths(self, text: str) -> str:
+        """The source tree, the home and the temporary directory have other paths on each machine."""
+        if self.keeps_paths or "/" not in text:
+            return text
+        tree = os.path.realpath(self.tree)
+        replaced = text
+        if text.startswith("/") and "\0" not in text and f"{os.path.realpath(text)}/".startswith(f"{tree}/"):
+            replaced = os.path.realpath(text)  # `__file__` has the path as it was typed
+        replaced = replaced.replace(tree, ".")
+        for directory, name in ((os.path.expanduser("~"), "~"), (tempfile.gettempdir(), "$TMPDIR")):
+            if f"{replaced}/".startswith(f"{directory}/"):
+                replaced = name + replaced.removeprefix(directory)
+        self.has_replaced_path |= replaced != text
+        return replaced
 
-    def _print(self, value: Any, depth: int) -> str | None:
+    def print(self, value: Any, depth: int) -> str | None:
+        """Return None for a value that is not plain."""
         kind = type(value)
-        if isinstance(value, str | PurePath):  # the source tree has another path on each machine
-            return ascii(str(value).replace(os.fspath(self.tree.resolve()), "."))
+        if isinstance(value, str | PurePath):
+            return ascii(self._replace_paths(str(value)))
         if kind is int:
             return hex(value)  # `repr` refuses a long one
         if kind.__name__ in _PRINTABLE or isinstance(value, Enum):
             return repr(value)
         if kind.__module__ == "numpy" and hasattr(value, "tobytes") and not value.dtype.hasobject:
             return hashlib.sha256(value.tobytes()).hexdigest()
+        if kind.__module__.partition(".")[0] == "pandas" and hasattr(value, "to_csv"):
+            with suppress(TypeError):  # a cell is not hashable
+                return self.print(sys.modules["pandas"].util.hash_pandas_object(value).to_numpy(), depth)
         if not depth or isinstance(value, type | ModuleType):
             return None
         if isinstance(value, FunctionType) and not self.has_module(value.__module__):
             return None  # a library can have another release there
         if bound := _list_bound_values(value):
-            texts = [self._print(entry, depth - 1) for entry in bound]
+            texts = [self.print(entry, depth - 1) for entry in bound]
             return str(texts) if any(texts) else None
-        if isinstance(value, list | tuple):
-            return str([self._print(entry, depth - 1) for entry in value])
+        if isinstance(value, list | tuple | deque):
+            return str([self.print(entry, depth - 1) for entry in value])
         if isinstance(value, set | frozenset | dict):
             entries = value.items() if isinstance(value, dict) else value
-            return str(sorted(str(self._print(entry, depth - 1)) for entry in entries))
-        return self._print(getattr(value, "__dict__", {}), depth - 1) if self.has_options(value) else None
+            return str(sorted(str(self.print(entry, depth - 1)) for entry in entries))
+        return self.print(getattr(value, "__dict__", {}), depth - 1) if self.has_options(value) else None
 
 
 @dataclass(slots=True)

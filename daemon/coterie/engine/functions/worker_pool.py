@@ -47,8 +47,9 @@ class WorkerCall:
     """Awaited once the worker has imported the function."""
     code: Json = None
     """The function's pickle, if it cannot be imported."""
-    checksums: Mapping[str, int] = field(default_factory=dict[str, int])
+    checksums: Mapping[str, Json] = field(default_factory=dict[str, Json])
     """See `global_values.py`."""
+    requires_same_globals: bool = False
     shared_config: object = None
     """An object that is the same for the items of a map that have the same function and arguments."""
     is_load: bool = False
@@ -65,6 +66,7 @@ class WorkerCall:
             "function": self.function,
             "code": self.code,
             "checksums": self.checksums,
+            "requires_same_globals": self.requires_same_globals,
             "args": self.args,
             "kwargs": self.kwargs,
             "results": dict(self.results),

@@ -103,14 +103,16 @@ class _LaneServer(MapExecutor):
         return failure.summary + hint
 
 
-def _prepare_work() -> JobAssignment:
+def _prepare_work(items_at_once: int) -> JobAssignment:
     work = read_assignment({**os.environ, "GITHUB_OUTPUT": os.devnull}, Path.cwd())
+    env = {**work.env, **(work.queue.env if work.queue else {})}
+    limit_threads(items_at_once, env)
     step = next(step for step in work.spec.steps if step.id == work.step)
     server = replace(step, config={"items": [], "step": step.config["step"]}, if_="")
     server = replace(server, timeout_s=None, total_timeout_s=None, heartbeat_timeout_s=None, retry=NO_RETRY)
     steps = tuple(server if other is step else other for other in work.spec.steps)
     # Idempotency keys begin with the execution's ID, which must therefore be the same in reruns.
-    return replace(work, spec=replace(work.spec, steps=steps), run=work.env[FIRST_RUN_VARIABLE], attempt=1)
+    return replace(work, spec=replace(work.spec, steps=steps), env=env, run=work.env[FIRST_RUN_VARIABLE], attempt=1)
 
 
 async def _run(work: JobAssignment, address: Path, settings: dict[str, Any]) -> None:
@@ -131,9 +133,8 @@ def main() -> None:
     cast("Any", sys.stdout).reconfigure(encoding="utf-8", errors="backslashreplace", line_buffering=True)
     address = Path(os.environ.pop(SOCKET_VARIABLE))
     settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
-    limit_threads(settings["items_at_once"])
     try:
-        anyio.run(_run, _prepare_work(), address, settings)
+        anyio.run(_run, _prepare_work(settings["items_at_once"]), address, settings)
     except* UserError as errors:
         Connection(address).send(FromExecutor.UNABLE, reason=str(next(iter(flatten_exceptions(errors)))))
     os._exit(0)  # the threads of the lanes still wait for leases

@@ -12,6 +12,7 @@ from pydantic import ConfigDict, Field
 
 from coterie.engine import commands
 from coterie.engine.engine import WorkflowEngine
+from coterie.engine.executor.keys import require_same_call
 from coterie.engine.executor.plan_cache import PlannedWorkflow
 from coterie.engine.executor.state import ExecutionObserver
 from coterie.engine.executor.submissions import ExecutionRequest
@@ -211,6 +212,7 @@ class ExecutionService:
         )
         self._check_not_stopping()
         async with self.engine.hosting() as host:
+            require_same_call(self.engine.submissions, request, may_renew=submission.retry)
             record = self.engine.submissions.start(request, host)
         if submission.retry and record.state in ("failed", "cancelled"):
             record = commands.renew(self.engine.submissions, record, request)

@@ -49,6 +49,10 @@ class MapConfig(BaseModel):
     items_max: int = Field(
         ITEMS_MAX, ge=1, le=ITEMS_MAX, description="The maximum number of items. The step fails if there are more."
     )
+    discard: list[str] = Field(
+        default_factory=list,
+        description="Patterns, as in .gitignore, for files that items may leave behind with placement `job`.",
+    )
 
 
 class MapExecutor(StepExecutor[MapConfig]):

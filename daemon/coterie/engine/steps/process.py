@@ -58,8 +58,12 @@ class ProcessConfig(BaseModel):
     code: SkipJsonSchema[dict[str, Any] | None] = Field(
         default=None, description="The client adds the pickle of a function that cannot be imported."
     )
-    checksums: SkipJsonSchema[dict[str, int]] = Field(
+    checksums: SkipJsonSchema[dict[str, int | list[int]]] = Field(
         default={}, description="The client adds those of the globals that the function reads."
+    )
+    machine_globals: SkipJsonSchema[list[str]] = Field(default=[], description="The globals that get no checksums.")
+    requires_same_globals: SkipJsonSchema[bool] = Field(
+        default=False, description="The client sets it for the items of a map. Other steps only warn of a difference."
     )
 
     @model_validator(mode="after")
@@ -130,6 +134,7 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
             on_loaded=call.on_loaded,
             code=call.config.code,
             checksums=call.config.checksums,
+            requires_same_globals=call.config.requires_same_globals,
             shared_config=None if call.context.index is None else call.config,
             is_load=is_load,
         )

@@ -9,10 +9,11 @@ from coterie.app.local.standalone_settings import LocalLabels
 from coterie.app.runner_settings import build_runner_settings, detect_container_engine
 from coterie.cli.admin.doctor_machine import Check
 from coterie.cli.cluster.secret_scopes import find_added_name, format_scope_options
-from coterie.cli.cluster.secrets import filter_by_repository, find_host_type
+from coterie.cli.cluster.secrets import find_host_type
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import OptionalRoute
+from coterie.client.stored_values import filter_by_repository
 from coterie.features.prediction.container_probe import probe_containers
 from coterie.features.prediction.machine import Machine, get_search_path
 from coterie.features.prediction.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events

@@ -1,6 +1,7 @@
 """Keeps the libraries of concurrent items from each starting a thread for every CPU."""
 
 import os
+from collections.abc import MutableMapping
 from typing import Final
 
 _OPENMP_THREADS: Final = "OMP_NUM_THREADS"
@@ -10,9 +11,9 @@ _OTHER_THREADS: Final = (
 )
 
 
-def limit_threads(items_at_once: int) -> None:
+def limit_threads(items_at_once: int, env: MutableMapping[str, str] = os.environ) -> None:
     """Most libraries prefer their own variable, so a default for that must not override the user's OpenMP setting."""
-    if _OPENMP_THREADS not in os.environ:
+    if _OPENMP_THREADS not in env:
         share = max(1, len(os.sched_getaffinity(0)) // items_at_once)
         for name in (_OPENMP_THREADS, *_OTHER_THREADS):
-            os.environ.setdefault(name, str(share))
+            env.setdefault(name, str(share))
