@@ -17,7 +17,8 @@ from coterie.engine.functions.values import encode_value
 from coterie.engine.handle import Handle
 from coterie.engine.nested_handles import find_handles
 from coterie.formats.documents import MemberDocument
-from coterie.formats.generated_steps import name_project
+from coterie.formats.generated_steps import PROJECT_VARIABLE, name_project
+from coterie.formats.submitter import SUBMITTER_VARIABLE, Submitter
 
 if TYPE_CHECKING:
     from coterie.client.sending import Sender
@@ -57,7 +58,7 @@ def choose_distribution(
     return Distribution(
         lambda job_labels: sum(list_slots(job_labels)),
         options,
-        name_project(prepared.tree),
+        {PROJECT_VARIABLE: name_project(prepared.tree), SUBMITTER_VARIABLE: Submitter.describe(prepared.tree).encode()},
         lambda job_labels: sum(map(bool, list_slots(job_labels))),
         python_labels,
     )

@@ -43,8 +43,8 @@ class Distribution:
 
     count_slots: Callable[[Sequence[str]], int] = lambda _: 1
     options: RunOptions = field(default_factory=RunOptions)
-    project: str = ""
-    """The value of PROJECT_VARIABLE."""
+    env: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The variables that describe the project to the runner of each job."""
     count_machines: Callable[[Sequence[str]], int] = lambda _: 1
     labels: Sequence[str] = ()
     """What the machines need to load the run's functions and values."""
@@ -147,7 +147,7 @@ def _create_builder(
         )
     fleets = {step.id: distribution.find_fleet(step) for step in maps}
     requirements = distribution.options.requirements
-    return JobBuilder(spec, has_source, requirements, fleets, distribution.project, distribution.labels, pilots_max)
+    return JobBuilder(spec, has_source, requirements, fleets, distribution.env, distribution.labels, pilots_max)
 
 
 def add_outputs_step(spec: WorkflowSpec) -> WorkflowSpec:

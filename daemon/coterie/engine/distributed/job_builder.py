@@ -24,7 +24,7 @@ from coterie.engine.distributed.payload import (
 from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.queue.listing import build_plan, count_lanes, get_child
-from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, LANES_OUTPUT, PROJECT_VARIABLE
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, LANES_OUTPUT
 from coterie.generated.steps import PREPARE_ENGINE, sanitize_name
 from coterie.lists.pilots import DISPATCHER_STEP, PILOTS_MAX, Fleet, build_strategy
 from coterie.lists.plan import ITEMS_MAX, Plan
@@ -62,7 +62,7 @@ class JobBuilder:
     has_source: bool
     requirements: Sequence[str]
     fleets: Mapping[str, Fleet]
-    project: str = ""
+    env: Mapping[str, str]
     labels: Sequence[str] = ()
     """For the jobs that load the run's functions and values."""
     pilots_max: int = PILOTS_MAX
@@ -161,7 +161,7 @@ class JobBuilder:
             "name": sanitize_name(name),
             "runs-on": [ANY_PEER, *labels, *RELEASE_LABELS, *self.labels],
             "timeout-minutes": JOB_TIMEOUT_MINUTES,
-            **({"env": {PROJECT_VARIABLE: self.project}} if self.project else {}),
+            **({"env": dict(self.env)} if self.env else {}),
             "outputs": _forward_outputs(*OUTPUT_NAMES),
             "steps": [*setup, PREPARE_ENGINE, {"id": "step", "name": sanitize_name(name), "run": COMMAND}],
         }

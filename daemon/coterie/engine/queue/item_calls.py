@@ -3,7 +3,7 @@
 import json
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import cast
 
@@ -26,6 +26,7 @@ from coterie.engine.queue.workspaces import Workspaces
 from coterie.engine.steps.process import ProcessExecutor
 from coterie.engine.templates import is_fixed
 from coterie.formats.item_logs import format_label
+from coterie.generated.outside_writes import MAP_HINT, OutsideWrites
 from coterie.lists.plan import ITEMS_MAX
 
 
@@ -69,6 +70,7 @@ class ItemCalls:
         self._host = host
         self._live = live
         self._work = work
+        self._outside = OutsideWrites(workspaces.copy_parents)
         self._first = len(live.spec.steps)
         self._items: list[Json] = [None] * ITEMS_MAX
         """Only those that are running are set."""
@@ -110,6 +112,15 @@ class ItemCalls:
         if isinstance(item, dict) and STORED in item:
             item = json.loads(await anyio.to_thread.run_sync(read_stored, *item[STORED]))
         self._items[attempt.position] = item
+        result = await self._run_item(attempt, item)
+        if isinstance(result, bytes):
+            problem = self._outside.find()
+            return FailedTry(Failure("configuration", f"{problem}: {MAP_HINT}")) if problem else result
+        if self._outside.is_cause([result.failure.message]):
+            return replace(result, failure=replace(result.failure, message=f"{result.failure.message} ({MAP_HINT})"))
+        return result
+
+    async def _run_item(self, attempt: ItemTry, item: Json) -> bytes | FailedTry:
         try:
             if self._is_nested:
                 return await run_nested_map(self._work, self._host, attempt.position, item)

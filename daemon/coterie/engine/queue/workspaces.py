@@ -34,6 +34,7 @@ class Workspaces:
             shutil.copytree(checkout, top / "source", symlinks=True)
             (top / "work").mkdir()
             self._all.append(_Workspace(top / "source", top / "work"))
+        self.copy_parents = [workspace.source.parent for workspace in self._all[1:]]
 
     @contextmanager
     def use(self) -> Generator[None]:

@@ -9,7 +9,6 @@ from coterie.engine.distributed.job_builder import list_labels
 from coterie.engine.distributed.payload import KEY, ROLE_VARIABLE, STEP_VARIABLE, RunOptions
 from coterie.engine.distributed.scheduled import HEREDOC_DELIMITER, build_scheduled_workflow
 from coterie.engine.planning.spec_document import spec_from_json
-from coterie.formats.generated_steps import PROJECT_VARIABLE
 from coterie_protocols.names import BATCH_SUFFIX
 
 
@@ -40,7 +39,7 @@ def convert_workflow(document: dict[str, Any], machines: int) -> str:
         distribution=Distribution(
             count_slots=lambda labels: slots.get(tuple(labels), 1),
             options=RunOptions(options["requirements"], options["returned_steps"], options["returns"]),
-            project=gatherer.get("env", {}).get(PROJECT_VARIABLE, ""),
+            env=gatherer.get("env", {}),
             count_machines=lambda _: machines,
         ),
     )

@@ -24,6 +24,7 @@ from coterie.sandbox.isolation.remedies import (
 )
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs
 from coterie.sandbox.network.network_config import TUN_DEVICE, Destination, NetworkPlan
+from coterie.sandbox.processes.closed_paths import ClosedPaths
 from coterie.sandbox.processes.image_root import ImageLayout
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.sandbox.processes.users import read_subordinate_ids
@@ -143,6 +144,9 @@ class Confinement:
     links: tuple[tuple[str, str], ...] = ()
     """The location and target of the symbolic links that lead to Coterie's Python. `shown` has only resolved paths."""
     allows_setuid: bool = True
+    project: str = ""
+    """The submitter's project. It is hidden too, but `hidden` must match a network that was prepared in advance."""
+    closed: ClosedPaths | None = None
     firewall_program: str | None = None
     reachable: tuple[Destination, ...] = ()
     divert_program: str | None = None

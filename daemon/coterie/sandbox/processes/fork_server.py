@@ -28,6 +28,7 @@ import time
 
 from coterie.sandbox.network.network_config import NetworkPlan
 from coterie.sandbox.network.private_network import PrivateNetwork
+from coterie.sandbox.processes.closed_paths import ClosedPaths
 from coterie.sandbox.processes.image_root import ImageLayout
 from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.limits import LimitEnforcer
@@ -230,6 +231,8 @@ def confine(
     volumes: tuple[tuple[str, bool], ...],
     links: tuple[tuple[str, str], ...],
     allows_setuid: bool,
+    project: str,
+    closed: ClosedPaths | None,
     limits: tuple[float, int, int, int, int],
 ) -> LimitEnforcer:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
@@ -246,6 +249,7 @@ def confine(
     enforcer = LimitEnforcer(cpus, memory, processes, disk, files, [job_dir], oom_event_files)
     layers: list[int] = []
     private = list_private_paths(skeleton_dir) if is_strict else ()
+    hidden = [*hidden, project] if project else hidden
     writable = tuple(path for path, is_writable in volumes if is_writable)
 
     def read_paths() -> SandboxPaths:
@@ -275,6 +279,8 @@ def confine(
                 image=image,
                 writable=writable,
                 links=links,
+                project=project,
+                closed=closed,
             )
             layers.append(layers_fd)
             pin_proc()

@@ -17,6 +17,7 @@ import struct
 from collections.abc import Callable
 
 from coterie.sandbox.network.private_network import PrivateNetwork, build_resolv_conf
+from coterie.sandbox.processes.closed_paths import ClosedPaths, close_paths
 from coterie.sandbox.processes.host_files import list_directory
 from coterie.sandbox.processes.image_root import ImageLayout, enter_image
 from coterie.sandbox.processes.landlock import scope_abstract_sockets
@@ -132,6 +133,8 @@ def enter_sandbox(
     image: ImageLayout | None = None,
     writable: tuple[str, ...] = (),
     links: tuple[tuple[str, str], ...] = (),
+    project: str = "",
+    closed: ClosedPaths | None = None,
 ) -> int:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -147,6 +150,7 @@ def enter_sandbox(
 
     Changes outside `job_dir` are stored in `layers_dir`, which must not be inside it. Return a descriptor with which
     the caller can measure them. `account` is the line of /etc/passwd for the job's user. An `image` becomes the root.
+    `project` is a hidden directory that cannot be listed either. For `closed`, see `close_paths`.
     """
     is_root = os.geteuid() == 0
     if not private_network:
@@ -173,6 +177,7 @@ def enter_sandbox(
         lambda masked: Masks([path for path in (*masked, *home) if path not in hidden], f"{layers_dir}/masks", account),
         writable,
         links,
+        project,
         **features,
     )
     if private_network:
@@ -180,6 +185,8 @@ def enter_sandbox(
     mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
     if image and image_overlay:
         enter_image(image_overlay, image, job_paths, account)
+    if closed:
+        close_paths(closed, job_paths)
     if shifted_root:
         shifted_root.enter()
     elif is_root:
@@ -207,6 +214,7 @@ def _build_mounts(
     create_masks: Callable[[tuple[str, ...]], Masks],
     writable: tuple[str, ...],
     links: tuple[tuple[str, str], ...],
+    project: str,
     has_gateway: bool,
     has_users: bool,
 ) -> list[str]:
@@ -285,6 +293,8 @@ def _build_mounts(
     if has_gateway and os.path.exists(_RESOLV_CONF):
         _replace_resolv_conf()
     for path in covers:
+        if path == project:
+            os.chmod(path, 0o111)  # a program must not take it for an empty project
         if path != _RUN_DIR or not system_overlays:
             make_read_only(path, recursive=False)
     if private_root is not None:

@@ -31,6 +31,7 @@ from coterie.actions.runner.jobs.proxies import find_proxy_credentials, withhold
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, select_added_variables
 from coterie.actions.runner.jobs.sandboxes import Sandboxes, complete_isolation
 from coterie.actions.runner.jobs.setup_lines import describe_setup
+from coterie.actions.runner.jobs.submitter_paths import list_watched_dirs, restrict_sandbox, withhold_project
 from coterie.actions.runner.jobs.task_access import grant_task_access
 from coterie.actions.runner.jobs.tool_cache import link_tool_caches
 from coterie.actions.runner.jobs.volumes import add_mounts, grant_volumes
@@ -39,6 +40,8 @@ from coterie.actions.runner.spares import Spares
 from coterie.actions.runner.steps.step_use import JobStepFailed
 from coterie.formats.generated_steps import PROJECT_VARIABLE
 from coterie.formats.log_lines import IMAGE_LINE_PREFIX
+from coterie.formats.submitter import SUBMITTER_VARIABLE, Submitter
+from coterie.generated.outside_writes import WATCHED_VARIABLE
 from coterie.sandbox.gpu_pool import GpuAccess
 from coterie.sandbox.isolation.failure_hints import build_failure_hints
 from coterie.sandbox.isolation.isolation import Confinement, Isolation, ResourceLimits
@@ -147,6 +150,9 @@ class JobLauncher:
             confinement = await trio.to_thread.run_sync(add_image, confinement, request.image, settings)
         elif request.no_image_reason:
             log.handle_line(f"##[notice]This job uses the machine's tools: {request.no_image_reason}.")
+        if SUBMITTER_VARIABLE in request.job.env and isolation.level != "host" and not is_strict:
+            submitter = Submitter.decode(request.job.env[SUBMITTER_VARIABLE])
+            confinement = await trio.to_thread.run_sync(restrict_sandbox, confinement, submitter, settings)
         images = ImageAccess(self.image_dir, authority, request.cache_access, masker, log.handle_line, trace)
         async with AsyncExitStack() as stack:
             exchange = stack.enter_context(ExchangeDirectory(workspace.files))
@@ -268,6 +274,10 @@ class JobLauncher:
             from coterie.actions.runner.job_images.layout import build_image_environment
 
             env = build_image_environment(request.image, confinement, settings.env)
+        elif confinement.project:
+            env = withhold_project(env, settings.env, confinement.project)
+        if confinement.closed:
+            env = {**env, WATCHED_VARIABLE: "\n".join(list_watched_dirs(confinement, workspace))}
         if isolation.confinement.is_strict or request.config.submission.git.is_shadow:
             mirrors = mirrors.without_credentials()
             env = withhold_proxy_credentials(env, settings.env_patterns, write)

@@ -16,6 +16,7 @@ from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.capture import Capture
 from coterie.features.exec.job.error_lines import ErrorLines, write_log
 from coterie.features.exec.job.running_command import LINGER_S, Copy, RunningCommand
+from coterie.generated.outside_writes import COMMAND_HINT, OutsideWrites
 from coterie.sandbox.processes.process_table import is_group_alive, try_signal
 from coterie_protocols.errors import UserError
 
@@ -70,6 +71,7 @@ class Launcher:
         self.is_stopping = False
         self._top = Path.cwd()
         self._token = os.urandom(16).hex()
+        self._outside: OutsideWrites | None = None
 
     @cached_property
     def _variables(self) -> dict[str, str]:
@@ -94,13 +96,14 @@ class Launcher:
         self.is_stopping = True
 
     def set_up(self) -> None:
-        if not self.invocation.has_requirements:
-            self._run_setup()
-            return
-        from coterie.features.exec.job.environment import enter_environment  # slow to import
+        if self.invocation.has_requirements:
+            from coterie.features.exec.job.environment import enter_environment  # slow to import
 
-        with enter_environment(self._top, self.directory, self.invocation.setup):
+            with enter_environment(self._top, self.directory, self.invocation.setup):
+                self._run_setup()
+        else:
             self._run_setup()
+        self._outside = OutsideWrites()
 
     def _run_setup(self) -> None:
         setup = self.invocation.setup
@@ -129,6 +132,7 @@ class Launcher:
                     ended = self._supervise(process, read_end, capture, errors, surroundings.find_excess)
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
+            ended = self._check_outside_writes(ended, errors)
             # A process that outlives the command could write while its files are packed, or into those of the next try.
             returns_files = self.invocation.outputs or self.invocation.has_changes
             if returns_files and _kill_leftovers(process.pid):
@@ -136,6 +140,17 @@ class Launcher:
             return ended
         finally:
             os.close(read_end)
+
+    def _check_outside_writes(self, ended: Exit, errors: ErrorLines) -> Exit:
+        if self._outside is None:
+            return ended
+        if ended.code and self._outside.is_cause(errors.tail):
+            errors.write_message(f"hint: {COMMAND_HINT}")
+            return ended._replace(cause=f"{ended.cause} ({COMMAND_HINT})")
+        if not ended.code and (problem := self._outside.find()):
+            errors.write_message(f"{problem}: {COMMAND_HINT}")
+            return Exit(1, f"{problem}: {COMMAND_HINT}")
+        return ended
 
     def _start(
         self, arguments: Sequence[str], stdin: Path, stdout: int, surroundings: Surroundings
