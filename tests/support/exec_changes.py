@@ -11,12 +11,15 @@ from unittest.mock import Mock
 
 from coterie.features.exec.changes.target import ChangeTarget
 from coterie.features.exec.invocation import Invocation
-from coterie.features.exec.job.changes.tracker import ChangeTracker, ItemInput
+from coterie.features.exec.job.changes.tracker import ChangeTracker
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.outcome import deliver_changes
 from coterie.source.attributes import ATTRIBUTES_ARTIFACT, ATTRIBUTES_FILE, restore_attributes
 from coterie.source.extraction import unpack_source
+from coterie.tries.clean_tree import CleanTree
+from coterie.tries.left_files import LeftFileFinder, Rules
+from coterie.tries.set_up import SetUp
 from support.exec_submission import Submitted
 from support.git_repository import ENVIRON
 
@@ -53,16 +56,19 @@ class ChangeRun:
         (checkout / ATTRIBUTES_FILE).write_bytes(self._artifacts[ATTRIBUTES_ARTIFACT])
         restore_attributes(checkout, "")
         self._tracker = ChangeTracker(invocation._replace(secrets=secrets), checkout, self._top / "storage")
+        set_up = SetUp(checkout)
         shell(checkout, invocation.setup)
-        self._tracker.finish_set_up()
-        self._tree = self._tracker.create_tree(self._top / "lane")
+        set_up.finish()
+        self._tracker.finish_set_up(LeftFileFinder(set_up, self._top, Rules(discard=invocation.discard)))
+        self._tree = CleanTree.copy(self._tracker.clean, self._top / "lane")
+        self.left: list[str] = []
         self.changes: list[bytes | None] = []
         self.problems: list[str] = []
 
     def run(self, script: str, item: str = "") -> str:
         self._tree.reset()
         output = shell(self._tree.top, script)
-        scan = self._tracker.collect(self._tree, ItemInput(item) if item else None)
+        scan, self.left = self._tracker.collect(self._tree, item)
         self.problems += scan.problems
         self.changes.append((self._tree.top / scan.entries[-1].name).read_bytes() if scan.entries else None)
         return output

@@ -149,7 +149,7 @@ def test_reading_a_run_starts_and_cancels_nothing(user) -> None:
 def test_standard_input_is_sent_only_on_request(user) -> None:
     user.write("rows", "a\nb\n")
     with (user.tree / "rows").open("rb", buffering=0) as rows:
-        stdout, stderr = finish(user.start("cat", stdin=rows), 0)
+        stdout, stderr = finish(user.start("cat", stdin=rows), 1)
         assert stdout == b""
         assert stderr.count("add --stdin") == 1
         assert rows.tell() == 0
@@ -158,10 +158,10 @@ def test_standard_input_is_sent_only_on_request(user) -> None:
 
 def test_files_that_do_not_come_back_are_named(user) -> None:
     options = ("--state", "data", "--output", "out", "--setup", "touch made")
-    stderr = user.run(*options, "touch", "data/kept", "out/kept", "lost.csv")[1]
-    assert "do not come back: lost.csv;" in stderr
+    stderr = user.run(*options, "touch", "data/kept", "out/kept", "lost.csv", code=73)[1]
+    assert "do not come back: lost.csv\n" in stderr
     assert (user.tree / "data" / "kept").exists()
-    assert "lost.csv" in user.read()[1]
+    assert "lost.csv" in user.read(code=73)[1]
 
 
 def test_a_schedules_name_never_gives_the_output_of_another_command(cluster, user, tmp_path) -> None:

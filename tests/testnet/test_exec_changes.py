@@ -60,7 +60,7 @@ def test_a_path_from_the_set_up_never_shows_another_tree(user) -> None:
     options = ("--branch", "fix", "--each", "list", "--on", "two", "--setup", 'echo "$PWD" >~/.where')
     stdout, messages = user.run(*options, "sh", "-c", 'echo "$1" >>a; cat "$(cat ~/.where)/a"', "sh")
     assert stdout == b"one\n1\none\n2\none\n3\none\n4\n"
-    assert "runs one at a time" in messages
+    assert "sets up again" not in messages
 
 
 def test_a_secret_fails_its_item_and_resuming_adds_the_missing_branch(user) -> None:

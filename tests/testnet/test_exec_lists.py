@@ -5,7 +5,6 @@ import json
 import os
 import random
 import re
-import sys
 
 import pytest
 
@@ -121,7 +120,7 @@ def test_a_path_from_the_setup_mixes_up_no_files(user, options, setup: str, top:
     stdout, stderr = user.run(*options, "sh", "-c", script, "sh", "{}", "{/}")
     assert stdout.decode().split() == names
     assert {path.name: path.read_text() for path in (user.tree / "out").iterdir()} == {n: f"{n}\n" for n in names}
-    assert "one at a time" in stderr
+    assert "one item at a time" in stderr
 
 
 @pytest.mark.parametrize(
@@ -135,31 +134,6 @@ def test_a_path_from_the_setup_mixes_up_no_files(user, options, setup: str, top:
 def test_an_item_that_reaches_its_output_through_the_setup_loses_nothing(user, script: str, jobs: str) -> None:
     user.run("--on", "two", "--jobs", jobs, "--setup", "mkdir build", "--output", "out", *each(user, "abcd", script))
     assert {path.name: path.read_text() for path in (user.tree / "out").iterdir()} == {n: f"done {n}\n" for n in "abcd"}
-
-
-SHARED_DATABASE = """
-import sqlite3, sys, time
-database = sqlite3.connect("cache.db", timeout=60, isolation_level=None)
-if sys.argv[1] == "set-up":
-    database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE items (name)")
-    sys.exit()
-database.execute("INSERT INTO items VALUES (?)", sys.argv[1:])
-while database.execute("SELECT count(*) FROM items").fetchone() < (3,):
-    time.sleep(0.05)
-"""
-
-
-def test_items_that_run_at_once_share_a_database_with_its_journal(user) -> None:
-    user.write("database.py", SHARED_DATABASE)
-    user.write("list", "a\nb\nc\n")
-    options = ("--on", "two", "--jobs", "3", "--timeout", "20s", "--output", "out", "--each", "list")
-    user.run(*options, "--setup", f"{sys.executable} database.py set-up", sys.executable, "database.py")
-
-
-def test_items_that_run_in_sequence_see_the_files_of_earlier_ones(user) -> None:
-    script = "cat token; echo $1 >new; mv new token"
-    options = ("--on", "two", "--jobs", "1", "--output", "out", "--setup", "echo 0 >token")
-    assert user.run(*options, *each(user, "1234", script))[0] == b"0\n1\n2\n3\n"
 
 
 def test_the_files_can_be_downloaded_under_the_names_of_batches(user) -> None:

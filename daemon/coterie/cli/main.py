@@ -117,8 +117,8 @@ SHORTCUTS = {
 
 EPILOG = """\b
 Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed,
-5 not found, 65 invalid workflow, 69 no daemon, 75 try later,
-130 interrupted.
+5 not found, 65 invalid workflow, 69 no daemon, 73 files left by exec,
+75 try later, 130 interrupted.
 """
 
 

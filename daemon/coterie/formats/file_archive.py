@@ -11,12 +11,16 @@ import struct
 import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final, Self
 from zipfile import ZIP_DEFLATED, BadZipFile, ZipFile, ZipInfo
 
 FILES_DIR: Final = "files"
+LEFT_DIR: Final = "left"
+LEFT_PREFIX: Final = ".coterie-left/"
+"""Begins the names of the files that are kept with a run, but not delivered. An archive has them in LEFT_DIR."""
 CHUNK_BYTES: Final = 1024**2
 _EXTRA_ID: Final = 0x6F43
 _EXTRA_VERSION: Final = 1
@@ -66,6 +70,17 @@ class Scan:
     """Each directory precedes its content."""
     problems: list[str] = field(default_factory=list[str])
     """What cannot be returned, and what to do about it. Each is one line of valid Unicode."""
+    left: dict[str, Path] = field(default_factory=dict[str, Path])
+    """The paths of the entries whose names begin with LEFT_PREFIX."""
+
+    def locate(self, directory: Path, entry: FileEntry) -> Path:
+        return self.left.get(entry.name) or directory / entry.name
+
+    def add_left(self, name: str, path: Path) -> None:
+        """Keep a file outside the output directories, unless it has no content that could be read."""
+        with suppress(UnreadableContent):
+            self.entries.append(_inspect(str(path), LEFT_PREFIX + name))
+            self.left[LEFT_PREFIX + name] = path
 
 
 def _build_mode(mode: int, *, is_directory: bool) -> int:
@@ -135,17 +150,17 @@ def _explain_read_error(error: OSError) -> str:
     return f"it cannot be read: {error.strerror or error}"
 
 
-def add_file(archive: ZipFile, directory: Path, entry: FileEntry, suffix: str = "") -> None:
-    """Add an entry of `scan_outputs(directory, ...)`. Raise as `add_entry` does."""
+def add_file(archive: ZipFile, path: Path, entry: FileEntry) -> None:
+    """Add an entry of a scan. Raise as `add_entry` does."""
     if entry.is_directory:
-        add_entry(archive, entry, None, suffix)
+        add_entry(archive, entry, None)
         return
     try:  # if the file has become a pipe, an ordinary open would block
-        descriptor = os.open(directory / entry.name, os.O_RDONLY | os.O_NONBLOCK)
+        descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     except OSError as error:
         raise UnreadableContent(_explain_read_error(error)) from None
     with open(descriptor, "rb") as content:
-        add_entry(archive, entry, content, suffix)
+        add_entry(archive, entry, content)
 
 
 def add_entry(archive: ZipFile, entry: FileEntry, content: IO[bytes] | None, suffix: str = "") -> None:
@@ -170,7 +185,8 @@ def add_entry(archive: ZipFile, entry: FileEntry, content: IO[bytes] | None, suf
 def build_info(entry: FileEntry, suffix: str = "") -> ZipInfo:
     seconds, nanoseconds = divmod(entry.mtime_ns, _NS_PER_S)
     zip_time = time.gmtime(min(max(seconds, _ZIP_TIME_S_MIN), _ZIP_TIME_S_MAX))[:6]
-    info = ZipInfo(f"{FILES_DIR}/{escape_name(entry.name)}{suffix}", zip_time)
+    top = LEFT_DIR if entry.name.startswith(LEFT_PREFIX) else FILES_DIR
+    info = ZipInfo(f"{top}/{escape_name(entry.name.removeprefix(LEFT_PREFIX))}{suffix}", zip_time)
     info.external_attr = entry.mode << 16
     metadata = _METADATA.pack(_EXTRA_VERSION, entry.mode, seconds, nanoseconds) + os.fsencode(entry.name)
     info.extra = _EXTRA_HEADER.pack(_EXTRA_ID, len(metadata)) + metadata
@@ -223,7 +239,7 @@ def iter_entries(archive: ZipFile) -> Iterator[tuple[FileEntry, ZipInfo]]:
     """Yield the files and directories in their order. Any name can be hostile. Raise BadZipFile."""
     for info in archive.infolist():
         top, _, name = info.filename.partition("/")
-        if top != FILES_DIR or not name:
+        if top not in (FILES_DIR, LEFT_DIR) or not name:
             continue
         metadata = _find_metadata(info.extra)
         if metadata is None:  # zip's own time is in the unknown time zone of the machine that wrote it

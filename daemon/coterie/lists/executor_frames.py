@@ -4,13 +4,13 @@ The executor connects to the socket in SOCKET_VARIABLE once for control, and onc
 frame is an object with a `type`. Executors import this module, so it depends only on the standard library.
 """
 
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from typing import Final
 
 SOCKET_VARIABLE: Final = "COTERIE_PILOT_SOCKET"
 SETTINGS_VARIABLE: Final = "COTERIE_PILOT"
 """A JSON object with the `exchange` directory, the `part_bytes` of archives, the `memory` limit of a try, whether
-the pilot `is_serial`, and among how many `items_at_once` the job's CPUs are divided."""
+the pilot `is_serial`, the best `separation`, and among how many `items_at_once` the job's CPUs are divided."""
 INLINE_BYTES_MAX: Final = 1024**2
 INLINE_FILES_MAX: Final = 100
 """A larger output travels as an archive."""
@@ -19,6 +19,14 @@ GIVE_BACK_S: Final = 0.3
 LEASE_BYTES_MAX: Final = 4 * INLINE_BYTES_MAX
 """Nor does one that has returned this much."""
 RETRY_ERROR_CHARS_MAX: Final = 1000
+
+
+class Separation(IntEnum):
+    """How the tries of a pilot are kept apart, from the cheapest way on. See `coterie.tries.trees`."""
+
+    MOUNTS = 0
+    SHARED = 1
+    COPIES = 2
 
 
 class ToExecutor(StrEnum):
@@ -32,11 +40,11 @@ class ToExecutor(StrEnum):
 
 class FromExecutor(StrEnum):
     READY = "ready"
-    """For control: the set-up has succeeded."""
+    """For control: the set-up has succeeded. It can say that the executor `is_serial`."""
     UNABLE = "unable"
     """The set-up has failed, or the command cannot be started. It has a `reason`."""
     STRAYED = "strayed"
-    """A try has used files of another. Its lease ends without a verdict for it, and the list needs a serial pilot."""
+    """A try may have seen the wrong files. It gets no verdict, and the next pilot must not use this `separation`."""
     PART = "part"
     """The next part of an archive is the file `name` in the exchange directory."""
     ARCHIVED = "archived"

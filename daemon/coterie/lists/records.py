@@ -62,7 +62,7 @@ class Row(NamedTuple):
     stdout_copy: str = ""
     """Can repeat a short standard output that is in an archive, for readers that do not need the files."""
     stderr_tail: str = ""
-    """If it has failed, its last lines of standard error."""
+    """Its last line of standard error, or if it has failed, its last lines."""
 
     # The dispatcher adds the rest.
     machine: str = ""
@@ -82,6 +82,9 @@ class Row(NamedTuple):
     """How many items before this one a record has removed from the list."""
     key: str = ""
     """What identifies the item in the record of `--done`."""
+
+    left_advice: str = ""
+    """If it has failed because it has left files, the options that would fit. No further item then starts."""
 
     is_positional: bool = False
     """Whether it is encoded as an array, as in version 1. This is not a field of the encoding.

@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from coterie.sandbox.hosted_paths import HOSTED_HOME, HOSTED_SUPPORT, HOSTED_TOOL_CACHE
+from coterie.sandbox.hosted_paths import HOSTED_HOME, HOSTED_SUPPORT, HOSTED_TOOL_CACHE, SYSTEM_TMP_NAME
 from coterie.sandbox.untrusted_files import is_small_tree, remove_tree
 from coterie.system.disk import translate_disk_errors
 
@@ -97,7 +97,7 @@ class Workspace:
     @cached_property
     def system_temp(self) -> Path:
         """The directory that sandboxed steps see as /tmp."""
-        return self.root / "system-tmp"
+        return self.root / SYSTEM_TMP_NAME
 
     @cached_property
     def layers(self) -> Path:

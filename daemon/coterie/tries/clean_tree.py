@@ -1,13 +1,25 @@
-"""A copy of a directory that finds its own differences and undoes them, at the cost of one `lstat` for each file."""
+"""A tree that needs no mounts. It finds its differences with `lstat`, and undoes them from a copy."""
 
 import os
 import shutil
 import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import NamedTuple, Self
+from typing import TYPE_CHECKING, NamedTuple, Self
 
 from coterie.sandbox.removal import remove_path
+from coterie.tries.tree import (
+    BYTECODE_DIR,
+    Content,
+    Differences,
+    IsSkipped,
+    iter_ancestry,
+    list_stale_bytecode,
+    read_content,
+)
+
+if TYPE_CHECKING:
+    from coterie.tries.write_watch import WriteWatch
 
 
 class _Stamp(NamedTuple):
@@ -20,40 +32,74 @@ class _Stamp(NamedTuple):
     changed_ns: int = 0
 
 
-class Differences(NamedTuple):
-    files: list[str]
-    """All that may be new, changed or deleted, apart from directories."""
-    made_directories: list[str]
-    """Only the empty ones."""
-    removed_directories: list[str]
+def _skip_nothing(_: str) -> bool:
+    return False
 
 
 class CleanTree:
-    """`top` has the content of `original`, which nothing changes. No file is shared. The methods raise OSError."""
+    """Implements `Tree`. `top` has the content of `original`, which nothing changes, and shares no file with it.
 
-    def __init__(self, top: Path, original: Path, stamps: dict[str, _Stamp]) -> None:
+    What `is_shared` is neither copied, compared nor reset.
+    """
+
+    def __init__(self, top: Path, original: Path, clean: Path, is_shared: IsSkipped) -> None:
         self.top = top
         self.original = original
-        self._stamps = stamps
+        self._is_shared = is_shared
+        self._stamps = dict(self._scan(clean, None))
         """Of the clean files and directories in `top`, parents first."""
+        self._watch: WriteWatch | None = None
 
     @classmethod
-    def adopt(cls, top: Path, original: Path) -> Self:
+    def adopt(cls, top: Path, original: Path, is_shared: IsSkipped = _skip_nothing) -> Self:
         """`original` must be a copy of `top`."""
-        return cls(top, original, dict(_scan(top)))
+        return cls(top, original, top, is_shared)
 
     @classmethod
-    def copy(cls, original: Path, top: Path) -> Self:
-        tree = cls(top, original, dict(_scan(original)))
+    def copy(cls, original: Path, top: Path, is_shared: IsSkipped = _skip_nothing) -> Self:
+        tree = cls(top, original, original, is_shared)
         tree.reset()
         return tree
 
+    def follow(self, watch: "WriteWatch") -> None:
+        """From now on, look only at the paths that have been written to."""
+        self._watch = watch
+        watch.add(str(self.top), "")
+        for name, stamp in self._stamps.items():
+            self._add_watch(name, stamp.mode)
+
+    def _add_watch(self, name: str, mode: int) -> None:
+        if self._watch is not None and stat.S_ISDIR(mode) and os.path.basename(name) != BYTECODE_DIR:
+            self._watch.add(str(self.top), name)
+
+    def list_written(self) -> list[str] | None:
+        """Return the topmost names that may have changed, or None for all."""
+        written = {""} if self._watch is None else self._watch.list_written(str(self.top))
+        if "" in written:
+            return None
+        written = {name for name in written if os.path.basename(name) != BYTECODE_DIR and not self._is_shared(name)}
+        written |= list_stale_bytecode(written)
+        return [name for name in written if sum(map(written.__contains__, iter_ancestry(name))) == 1]
+
+    def _select_stamps(self, roots: list[str] | None) -> dict[str, _Stamp]:
+        if roots is None:
+            return self._stamps
+        return {name: self._stamps[name] for name, _ in self._scan(self.original, roots) if name in self._stamps}
+
+    def read_clean(self, name: str) -> Content | None:
+        return read_content(self.original / name) if name in self._stamps else None
+
     def reset(self) -> None:
-        if self.top.is_symlink() or self.top.is_file():
-            self.top.unlink()
-        self.top.mkdir(parents=True, exist_ok=True)
+        roots = self.list_written()
+        if roots == []:
+            return
+        if roots is None:
+            if self.top.is_symlink() or self.top.is_file():
+                self.top.unlink()
+            self.top.mkdir(parents=True, exist_ok=True)
+            self._add_watch("", stat.S_IFDIR)
         clean: set[str] = set()
-        for name, stamp in _scan(self.top, clean.__contains__):
+        for name, stamp in self._scan(self.top, roots, clean.__contains__):
             expected = self._stamps.get(name)
             if stamp == expected:
                 clean.add(name)
@@ -62,9 +108,12 @@ class CleanTree:
                 clean.add(name)
             else:
                 remove_path(self.top / name)
-        for name, stamp in self._stamps.items():
+        for name, stamp in self._select_stamps(roots).items():
             if name not in clean:
                 self._restore(name, stamp.mode)
+            self._add_watch(name, stamp.mode)  # the try can have replaced a directory by another
+        if self._watch is not None:
+            self._watch.list_written(str(self.top), forgets=True)
 
     def _restore(self, name: str, mode: int) -> None:
         path = f"{self.top}/{name}"
@@ -77,10 +126,10 @@ class CleanTree:
             return
         self._stamps[name] = _read_stamp(path)
 
-    def compare(self, is_skipped: Callable[[str], bool]) -> Differences:
-        """Do not look at a path that `is_skipped`, or below it. The function must be true for all of those."""
-        stamps = dict(_scan(self.top, lambda name: not is_skipped(name)))
-        different = stamps.items() ^ self._stamps.items()
+    def compare(self, is_skipped: IsSkipped) -> Differences:
+        roots = self.list_written()
+        stamps = dict(self._scan(self.top, roots, lambda name: not is_skipped(name)))
+        different = stamps.items() ^ self._select_stamps(roots).items()
         files = {name for name, stamp in different if not stat.S_ISDIR(stamp.mode)}
         before = {name for name, stamp in different if stat.S_ISDIR(stamp.mode) and self._stamps.get(name) == stamp}
         after = {name for name, stamp in different if stat.S_ISDIR(stamp.mode) and stamps.get(name) == stamp}
@@ -88,19 +137,34 @@ class CleanTree:
         kept = (sorted(name for name in names if not is_skipped(name)) for names in (files, made, before - after))
         return Differences(*kept)
 
-
-def _scan(top: Path, enters: Callable[[str], bool] = lambda _: True) -> Iterator[tuple[str, _Stamp]]:
-    """Ask whether it `enters` a directory only after it has yielded that."""
-    os.chmod(top, stat.S_IMODE(top.stat().st_mode) | stat.S_IRWXU)
-    pending = [""]
-    while pending:
-        prefix = pending.pop()
-        for child in os.listdir(f"{top}/{prefix}"):
-            name = prefix + child
+    def _scan(
+        self, top: Path, roots: list[str] | None, enters: Callable[[str], bool] = lambda _: True
+    ) -> Iterator[tuple[str, _Stamp]]:
+        """Yield the `roots` that exist, and all below them. Ask whether it `enters` a directory after yielding that."""
+        if roots is None:
+            if not top.exists():
+                return
+            os.chmod(top, stat.S_IMODE(top.stat().st_mode) | stat.S_IRWXU)
+        pending = os.listdir(top) if roots is None else [name for name in roots if os.path.lexists(f"{top}/{name}")]
+        while pending:
+            name = pending.pop()
+            if self._is_shared(name):
+                continue
             stamp = _read_stamp(f"{top}/{name}")
             yield name, stamp
             if stat.S_ISDIR(stamp.mode) and enters(name):
-                pending.append(f"{name}/")
+                pending += (f"{name}/{child}" for child in os.listdir(f"{top}/{name}"))
+
+
+class UncopiedTree(CleanTree):
+    """The checkout of a command that has only one try. Instead of a copy for `reset`, it has the files' digests."""
+
+    def __init__(self, top: Path, is_shared: IsSkipped) -> None:
+        super().__init__(top, top, top, is_shared)
+        self._contents = {name: read_content(f"{top}/{name}") for name in self._stamps}
+
+    def read_clean(self, name: str) -> Content | None:
+        return self._contents.get(name)
 
 
 def _read_stamp(path: str) -> _Stamp:

@@ -4,6 +4,7 @@ import io
 import os
 import stat
 import time
+from io import BytesIO
 from pathlib import Path
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile
 
@@ -16,7 +17,6 @@ from coterie.formats.file_archive import (
     PartWriter,
     UnreadableContent,
     add_entry,
-    add_file,
     iter_entries,
     scan_outputs,
 )
@@ -41,7 +41,7 @@ def test_names_times_and_modes_are_exact(tmp_path, out, name: str, mtime_ns: int
     (out / name).chmod(0o6751)
     os.utime(out / name, ns=(0, mtime_ns))
     with ZipFile(tmp_path / "a.zip", "w") as archive:
-        add_file(archive, tmp_path, *scan_outputs(tmp_path, ["out"]).entries, ".suffix")
+        add_entry(archive, *scan_outputs(tmp_path, ["out"]).entries, BytesIO(b"text"), ".suffix")
     with ZipFile(tmp_path / "a.zip") as archive:
         [(entry, info)] = iter_entries(archive)
     assert entry == FileEntry(f"out/{name}", stat.S_IFREG | 0o751, (out / name).stat().st_mtime_ns, 4)

@@ -51,7 +51,7 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 
 _OPTIONS_BY_TASK: Final = {
     "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size", "done", "max_items"),
-    "Files": ("outputs", "include", "exclude", "stdin", "batch_size", "force"),
+    "Files": ("outputs", "discard", "include", "exclude", "stdin", "batch_size", "force"),
     "Changes to the project": ("apply", "branch"),
     "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file", "secret", "secret_file"),
     "Machines and speed": ("on", "jobs", "rate", "host_rate"),
@@ -100,6 +100,7 @@ class _ExecCommand(click.Command):
 @click.option("--output", "outputs", multiple=True, metavar="DIR", help="Bring back what the command writes there.")
 @_apply_option
 @_branch_option
+@click.option("--discard", multiple=True, metavar="PATTERN", help="Drop these files if the command writes them.")
 @click.option("--include", multiple=True, metavar="PATTERN", help="Also send these files, which Git ignores.")
 @click.option("--exclude", multiple=True, metavar="PATTERN", help="Leave these files out of the source tree.")
 @click.option("--stdin", is_flag=True, help="Send standard input to the command.")
@@ -197,6 +198,12 @@ def exec_command(
 )
 @_apply_option
 @_branch_option
+@single_option(
+    "--left",
+    type=click.Path(file_okay=False, path_type=Path),
+    metavar="DIR",
+    help="Only fetch the files that no option has brought back, with a directory for each item.",
+)
 @click.option("--no-files", is_flag=True, help="Only print. Write no files, and deliver no changes.")
 @single_option("--since", callback=_parse_quantity, metavar="TIME", help="Read all runs of a name in this time: 7d.")
 @_done_option
@@ -214,6 +221,7 @@ def output_command(
     outputs: tuple[str, ...],
     apply: bool,
     branch: str | None,
+    left: Path | None,
     no_files: bool,
     since: float | None,
     done: Path | None,
@@ -238,6 +246,8 @@ def output_command(
     change_target = _find_change_target(branch, apply=apply)
     if no_files and (outputs or change_target or done):
         raise UserError("--no-files cannot be combined with --output, --apply, --branch or --done", "omit one")
+    if left is not None and any((follow, outputs, change_target, no_files, since, done, failed, unordered, as_json)):
+        raise UserError("--left can be combined only with --force", "get the rest of the run with a second command")
     if since is not None and (target is None or failed is not None):
         raise UserError("--since needs a name, and cannot be used with --failed", "for example: prices --since 7d")
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
@@ -247,11 +257,12 @@ def output_command(
             done_file.require_lasting_output()
         delivery = replace(delivery, done=done_file, is_reading=True)
         session = Session(_get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
-        code = (
-            session.read_since(target, since, follow=follow)
-            if since and target
-            else session.read(target, follow=follow)
-        )
+        if left is not None:
+            code = session.fetch_left(target, left)
+        elif since and target:
+            code = session.read_since(target, since, follow=follow)
+        else:
+            code = session.read(target, follow=follow)
     context.exit(code)
 
 

@@ -1,6 +1,7 @@
 """What the command and its jobs agree on. Submitted runs contain these names, so they are part of the wire format."""
 
 import json
+import os
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -21,11 +22,18 @@ STDIN_MEMBER: Final = "stdin/data"
 WARNINGS_OUTPUT: Final = "warnings"
 """The job's output with what the user must know at the end, one warning in each line."""
 SINGLE_ARTIFACT: Final = "command.files"
+LEFT_ARTIFACT: Final = "command.left"
+LEFT_FILES: Final = 73
+"""The exit code of a command that has changed files which do not come back. It is EX_CANTCREAT."""
+FAULT_OUTPUT: Final = "fault"
+"""The job's output that says why one command fails although it has exited with 0."""
+ADVICE_OUTPUT: Final = "left_advice"
+"""Comes with a fault if that is about left files. Any other is about standard input."""
 STDOUT_MEMBER: Final = "stdout/data"
 TRIES_DIR: Final = ".coterie-tries"
 """Has the standard output of one command without state, in a file that is named after the number of the try.
 
-It is in RUNNER_TEMP, where the daemon reads it, and hidden because that is also the command's TMPDIR.
+It is in RUNNER_TEMP, where the daemon reads it, and hidden because the command can use that directory too.
 """
 REQUIREMENTS_FILE: Final = ".coterie-requirements.txt"
 """In the root of the source tree. Pins with hashes would not fit in the invocation."""
@@ -61,7 +69,22 @@ class Invocation(NamedTuple):
     can_add: bool = False
     has_basic_placeholders: bool = False
     """Whether `{#}` and `{//}` are text, as in a schedule that was converted from batches."""
+    discard: Sequence[str] = ()
+    may_apply: bool = False
+    """Whether `--apply` could be added to the other options."""
+    has_unsent_input: bool = False
+    """Whether the caller had standard input, which the command would miss if it read its own."""
     version: int = VERSION
+
+    @property
+    def is_strict(self) -> bool:
+        """Whether it fails instead of losing files. A command that 0.7.0 has submitted must keep succeeding."""
+        return self.version >= 3
+
+    @property
+    def covered(self) -> list[str]:
+        """The output directories and the state, relative to the source tree."""
+        return [os.path.normpath(f"{self.directory}/{name}") for name in (*self.outputs, self.state) if name]
 
     @property
     def has_set_up(self) -> bool:

@@ -84,6 +84,7 @@ class Options:
     chunk_size: ChunkSize | None = None
     requirements: Path | None = None
     exclude: tuple[str, ...] = ()
+    discard: tuple[str, ...] = ()
     env_file: tuple[Path, ...] = ()
     secret_file: tuple[Path, ...] = ()
     no_cache: bool = False

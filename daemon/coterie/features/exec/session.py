@@ -55,15 +55,6 @@ class Session:
     scratch: Path
 
     def start(self, options: Options) -> int:
-        from coterie.features.exec.send.standard_input import warn_about_unsent_input
-
-        has_warned = warn_about_unsent_input(options)
-        code = self._submit(options)
-        if not has_warned:  # the program before this one in a pipeline may have been slow to start
-            warn_about_unsent_input(options)
-        return code
-
-    def _submit(self, options: Options) -> int:
         from coterie.features.exec.send.submission import Submission
 
         done = self.delivery.done
@@ -149,6 +140,13 @@ class Session:
     def read(self, target: str | None, *, follow: bool) -> int:
         """Deliver a run. This changes nothing in the coterie, so Ctrl-C does not cancel the run either."""
         return self._read_found(self._find(target), is_named=target is not None, follow=follow)
+
+    def fetch_left(self, target: str | None, directory: Path) -> int:
+        from coterie.features.exec.receive.left_files import fetch_left_files
+
+        run = wait_until_stopped(self.client, self.client.run(self._find(target)["run"]))
+        _require_finished(run)
+        return fetch_left_files(self.client, run, directory, self.scratch, force=self.delivery.force)
 
     def read_since(self, name: str, since_s: float, *, follow: bool) -> int:
         def read(found: "ExecRunDocument") -> int:

@@ -45,6 +45,11 @@ class Results:
     def keep(self, row: Row, offset: int) -> None:
         self._tries.append((row, offset))
 
+    def fail_for_left_files(self, error: str, advice: str) -> None:
+        """Fail the last try."""
+        row, offset = self._tries.pop()
+        self._tries.append((self._add_problems(row, [error])._replace(left_advice=advice, added=()), offset))
+
     def read_small(self, directory: Path, scan: Scan) -> Record | None:
         """Return the record of the only try, or None if it needs an archive."""
         [(row, offset)] = self._tries
@@ -54,7 +59,7 @@ class Results:
         contents = list(self._read_stdout(offset, row.stdout_size))
         for entry in scan.entries:
             if not entry.is_directory:
-                contents.append(_read_start(directory / entry.name, entry.size + 1))
+                contents.append(_read_start(scan.locate(directory, entry), entry.size + 1))
         data = b"".join(contents)
         if len(data) != size:  # a file is unreadable or has changed, and the archive will say which
             return None
@@ -69,7 +74,7 @@ class Results:
         ):
             for entry in scan.entries:
                 try:
-                    add_file(archive, directory, entry)
+                    add_file(archive, scan.locate(directory, entry), entry)
                 except UnreadableContent as error:
                     problems.append(describe_unreturned(entry.name, str(error)))
             last, offset = self._tries.pop()

@@ -187,13 +187,13 @@ def test_only_what_git_cannot_restore_is_copied(project, state, capsys) -> None:
     assert str(originals) in capsys.readouterr().err
 
 
-def test_without_a_deletion_ignored_files_come_back_only_beside_the_input(project, capsys) -> None:
+def test_without_a_deletion_ignored_files_come_back_only_beside_the_input(project) -> None:
     shell(project, "echo '*.gz' >.gitignore; echo ignored/ >>.git/info/exclude; echo x >x.html")
     run = ChangeRun(project)
     run.run("gzip -k x.html a; mkdir ignored __pycache__; cp b ignored/; touch __pycache__/m.pyc", "x.html")
     assert run.deliver()
     assert shell(project, "ls; zcat x.html.gz") == "a\nb\nd\nlink\nx.html\nx.html.gz\nx\n"
-    assert "files stayed behind: a.gz and ignored/b\n" in capsys.readouterr().err
+    assert run.left == ["a.gz", "ignored/b"]
 
 
 @pytest.mark.parametrize(

@@ -1,7 +1,6 @@
 """The program that runs commands in a job, with real processes and without a daemon."""
 
 import os
-import signal
 import sys
 from contextlib import closing
 
@@ -11,7 +10,6 @@ from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job import saved_capture
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.launcher import Launcher
-from coterie.features.exec.job.left_behind import ChangeFinder
 from coterie.features.exec.job.saved_capture import SavedCapture
 from coterie.features.state.command_files import CommandFiles
 from coterie.features.state.database import StateDatabase
@@ -46,8 +44,7 @@ def run(*arguments: str):
 
 def test_a_command_ends_although_its_child_has_its_pipes(monkeypatch) -> None:
     monkeypatch.delattr(os, "pidfd_open", raising=False)  # as in conda's Python
-    ended, stdout = run("sh", "-c", "sleep 600 & echo $!")
-    os.kill(int(stdout), signal.SIGKILL)
+    ended, _ = run("sh", "-c", "sleep 600 &")
     assert ended.code == 0
     assert ended.has_left_writer
 
@@ -114,19 +111,6 @@ def test_a_program_that_is_fed_by_a_pipeline_gets_the_signal() -> None:
 def test_a_filter_writes_what_it_has_buffered_for_a_program_without_a_handler() -> None:
     script = "(printf 'first\\nrow\\n'; sleep 600) | (read line; touch ready; sort)"
     assert run("sh", "-c", script)[1] == b"row\n"
-
-
-def test_changed_files_are_named_unless_they_are_kept_or_caches(project, tmp_path) -> None:
-    home = tmp_path / "home"
-    run("sh", "-c", "mkdir ../home out; touch same edited deleted")
-    finder = ChangeFinder(project, home, project, [project / "out", project / "stdout"])
-    run("mkdir", "__pycache__", ".ruff_cache", "../home/.cache")
-    run("touch", "out/a", "__pycache__/a", ".ruff_cache/CACHEDIR.TAG", "../home/.cache/a")
-    assert finder.list_warnings() == []
-    run("sh", "-c", "echo >edited; rm deleted; touch .new ../home/rows.csv")
-    in_source, in_home = finder.list_warnings()
-    assert ": .new, deleted, edited;" in in_source
-    assert ": ~/rows.csv;" in in_home
 
 
 @pytest.fixture

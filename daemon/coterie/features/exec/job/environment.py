@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.features.exec.invocation import REQUIREMENTS_FILE
+from coterie.generated.local_requirements import describe_local_requirements
 from coterie.generated.packages import compute_key, install
 from coterie_protocols.errors import UserError
 
@@ -24,15 +25,17 @@ _MARKER: Final = "complete"
 
 
 @contextmanager
-def enter_environment(tree: Path, directory: Path, setup: str) -> Generator[None]:
+def enter_environment(tree: Path, directory: Path, setup: str) -> Generator[bool]:
     """Put the environment first on this process's PATH, for good. pip runs in `directory`. Raise UserError or OSError.
 
-    The block runs the `setup`. What that installs is kept, but only for commands that have the same one.
+    The block runs the `setup`. What that installs is kept, but only for commands that have the same one. It gets
+    whether any of the packages are local files.
     """
     requirements = _take_requirements(tree)
     top = (Path.home() / ".cache").resolve() / "coterie" / "environments"
     top.mkdir(parents=True, exist_ok=True)
     with chdir(directory):
+        is_local = any(describe_local_requirements(requirements, tree))
         key = hashlib.sha256(json.dumps([compute_key(requirements, tree), setup]).encode()).hexdigest()[:32]
         with (top / f"{key}.build").open("w") as build:
             fcntl.flock(build, fcntl.LOCK_EX)
@@ -44,7 +47,7 @@ def enter_environment(tree: Path, directory: Path, setup: str) -> Generator[None
             _write_marker(environment)
     os.environ["PATH"] = f"{environment / 'bin'}:{os.environ['PATH']}"
     os.environ["VIRTUAL_ENV"] = str(environment)
-    yield
+    yield is_local
     if setup:
         _write_marker(environment)
 

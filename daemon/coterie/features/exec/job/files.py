@@ -11,6 +11,7 @@ from zipfile import ZipFile, ZipInfo
 from coterie.features.exec.artifact_parts import create_in_parts, fetch_whole
 from coterie.features.exec.baseline import BASELINE_MEMBER, Baseline
 from coterie.features.exec.invocation import (
+    LEFT_ARTIFACT,
     SEED_ARTIFACT,
     SINGLE_ARTIFACT,
     STDIN_ARTIFACT,
@@ -18,6 +19,7 @@ from coterie.features.exec.invocation import (
     STDOUT_MEMBER,
     Invocation,
 )
+from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.output_seed import is_deleted, omit_seeded_links, read_stamps
 from coterie.formats.file_archive import (
     CHUNK_BYTES,
@@ -72,7 +74,7 @@ def store_result(invocation: Invocation, temporary: Path, stdout_parts: Sequence
         stored: set[str] = set()
         for entry in scan.entries:
             try:
-                add_file(archive, directory, entry)
+                add_file(archive, directory / entry.name, entry)
                 stored.add(entry.name)
             except UnreadableContent as error:
                 problems.append(describe_unreturned(entry.name, str(error)))
@@ -85,6 +87,19 @@ def store_result(invocation: Invocation, temporary: Path, stdout_parts: Sequence
         if len(problems) > len(shown):
             shown.append(f"{len(problems) - len(shown):,} more were not returned")
         raise UserError(". ".join(shown))
+
+
+def store_left_files(scan: Scan) -> None:
+    """They have their own artifact, so that only a client which asks for them downloads them."""
+    part_bytes = ask_runner("blob-bytes-max")
+    with create_in_parts(
+        LEFT_ARTIFACT, "what the command has left", part_bytes, choose_exchange_path, _store_part
+    ) as archive:
+        for entry in scan.entries:
+            try:
+                add_file(archive, scan.left[entry.name], entry)
+            except UnreadableContent as error:
+                write_log(describe_unreturned(entry.name, str(error)))
 
 
 def _store_part(artifact: str, path: Path) -> None:

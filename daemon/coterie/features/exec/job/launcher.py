@@ -18,6 +18,8 @@ from coterie.features.exec.job.error_lines import ErrorLines, write_log
 from coterie.features.exec.job.running_command import LINGER_S, Copy, RunningCommand
 from coterie.generated.outside_writes import COMMAND_HINT, OutsideWrites
 from coterie.sandbox.processes.process_table import is_group_alive, try_signal
+from coterie.tries.place import Place
+from coterie.tries.set_up import SetUp
 from coterie_protocols.errors import UserError
 
 TIMED_OUT: Final = 124
@@ -25,6 +27,7 @@ CANNOT_EXECUTE: Final = 126
 NOT_FOUND: Final = 127
 SIGNAL_BASE: Final = 128
 KILLED: Final = SIGNAL_BASE + signal.SIGKILL
+LEFTOVER_WARNING: Final = "a process that the command left in the background was killed; to let it finish, use `wait`"
 LEFTOVER_POLL_S: Final = 0.01
 _CRASH_SIGNALS: Final = (signal.SIGKILL, signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGILL, signal.SIGFPE)
 
@@ -51,8 +54,7 @@ class Exit(NamedTuple):
 class Surroundings(NamedTuple):
     """Where a try runs, if not in the checkout, and what else can end it."""
 
-    top: Path | None = None
-    """Stands for the source tree."""
+    place: Place | None = None
     find_excess: Callable[[int], str] = lambda _: ""
     """Takes the leader of the try's session, and returns why to kill it."""
     variables: Mapping[str, str] = {}
@@ -69,6 +71,8 @@ class Launcher:
         self.invocation = invocation
         self.directory = Path(invocation.directory).absolute()
         self.is_stopping = False
+        self.may_know_path = False
+        """Whether the set-up can have recorded the path of the checkout."""
         self._top = Path.cwd()
         self._token = os.urandom(16).hex()
         self._outside: OutsideWrites | None = None
@@ -95,15 +99,21 @@ class Launcher:
     def _stop(self, *_: object) -> None:
         self.is_stopping = True
 
-    def set_up(self) -> None:
+    def set_up(self) -> SetUp:
+        set_up = SetUp(self._top)
+        self.may_know_path = bool(self.invocation.setup)
         if self.invocation.has_requirements:
             from coterie.features.exec.job.environment import enter_environment  # slow to import
 
-            with enter_environment(self._top, self.directory, self.invocation.setup):
+            with enter_environment(self._top, self.directory, self.invocation.setup) as is_local:
+                self.may_know_path |= is_local
                 self._run_setup()
         else:
             self._run_setup()
         self._outside = OutsideWrites()
+        if self.invocation.has_set_up:
+            set_up.finish()
+        return set_up
 
     def _run_setup(self) -> None:
         setup = self.invocation.setup
@@ -133,11 +143,7 @@ class Launcher:
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
             ended = self._check_outside_writes(ended, errors)
-            # A process that outlives the command could write while its files are packed, or into those of the next try.
-            returns_files = self.invocation.outputs or self.invocation.has_changes
-            if returns_files and _kill_leftovers(process.pid):
-                return ended._replace(has_left_writer=True)
-            return ended
+            return self._end_processes(ended, process.pid, surroundings.place, errors)
         finally:
             os.close(read_end)
 
@@ -152,14 +158,34 @@ class Launcher:
             return Exit(1, f"{problem}: {COMMAND_HINT}")
         return ended
 
+    def _end_processes(self, ended: Exit, leader: int, place: Place | None, errors: ErrorLines) -> Exit:
+        """One that outlived the command could write while its files are packed, or into those of the next try."""
+        returned = [""] if self.invocation.has_changes else self.invocation.covered
+        if returned and not _wait_for_group(leader):
+            ended = ended._replace(has_left_writer=True)
+        unfinished = place.processes.kill(leader) if place is not None else set[str]()
+        try_signal(-leader, signal.SIGKILL)
+        if place is None or ended.code or not self.invocation.is_strict:
+            return ended
+        for path in map(Path, sorted(unfinished)):
+            if any(path.is_relative_to(place.tree.top / name) for name in returned):
+                name = os.path.relpath(path, place.tree.top / self.invocation.directory)
+                problem = (
+                    f"a process in the background was still writing {name}; end the script with `wait`, or stop it"
+                )
+                errors.write_message(problem)
+                return Exit(1, problem)
+        return ended
+
     def _start(
         self, arguments: Sequence[str], stdin: Path, stdout: int, surroundings: Surroundings
     ) -> "subprocess.Popen[bytes]":
         directory = self.directory
         variables = {**self._variables, **surroundings.variables}
-        if surroundings.top not in (None, self._top):
-            directory = Path(str(surroundings.top), self.invocation.directory)
-            variables |= {"PWD": str(directory), "GITHUB_WORKSPACE": str(surroundings.top)}
+        if (place := surroundings.place) is not None:
+            directory = place.tree.top / self.invocation.directory
+            variables |= {"PWD": str(directory), "GITHUB_WORKSPACE": str(place.tree.top), **place.variables}
+            variables |= self.invocation.env
         with stdin.open("rb", buffering=0) as file:
             return subprocess.Popen(
                 arguments,
@@ -210,15 +236,14 @@ class Launcher:
         return ended._replace(has_left_writer=stdout in command.open_pipes)
 
 
-def _kill_leftovers(group: int) -> bool:
-    """Return whether there were any. The helpers of a program, such as a browser's, get a moment to follow it."""
+def _wait_for_group(group: int) -> bool:
+    """Return whether it has ended. The helpers of a program, such as a browser's, get a moment to follow it."""
     deadline = time.monotonic() + LINGER_S
     while is_group_alive(group):
         if time.monotonic() > deadline:
-            try_signal(-group, signal.SIGKILL)
-            return True
+            return False
         time.sleep(LEFTOVER_POLL_S)  # they are not children of this process, so it cannot wait for them
-    return False
+    return True
 
 
 def _describe_exit(returncode: int, last_line: str) -> Exit:

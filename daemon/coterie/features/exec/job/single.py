@@ -6,13 +6,21 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coterie.features.exec.invocation import TRIES_DIR, WARNINGS_OUTPUT, Invocation
+from coterie.features.exec.invocation import (
+    ADVICE_OUTPUT,
+    FAULT_OUTPUT,
+    LEFT_FILES,
+    TRIES_DIR,
+    WARNINGS_OUTPUT,
+    Invocation,
+)
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.error_lines import write_log
-from coterie.features.exec.job.launcher import Exit, Launcher
-from coterie.features.exec.job.left_behind import ChangeFinder
+from coterie.features.exec.job.input_probe import InputProbe
+from coterie.features.exec.job.launcher import LEFTOVER_WARNING, Exit, Launcher, Surroundings
 from coterie.features.exec.job.running_command import CHECK_INTERVAL_S
 from coterie.features.exec.job.saved_capture import UNCLEAN_RISK, SavedCapture
+from coterie.features.exec.job.single_files import SingleFiles
 from coterie.features.state.request import SOCKET_VARIABLE
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.retry_delays import compute_retry_delay
@@ -21,9 +29,7 @@ from coterie.generated.runner_commands import write_outputs
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.features.exec.job.changes.tracker import ChangeTracker
     from coterie.formats.file_archive import Scan
-    from coterie.tries.clean_tree import CleanTree
 
 _STOPPED: Final = Exit(1, "")
 _MISMATCH: Final = (
@@ -31,7 +37,7 @@ _MISMATCH: Final = (
     "earlier output belongs to, as after a rollback, an upload or another run"
 )
 
-_RunTry = Callable[[int, Path], Exit]
+_RunTry = Callable[[int, Path, Surroundings], Exit]
 """Runs the command, given the number of the try and its standard input."""
 
 
@@ -47,8 +53,9 @@ class SingleCommand:
         self._warnings: list[str] = []
         self._has_unknown_state = SOCKET_VARIABLE in os.environ and not self._invocation.state
         """Version 1 of the invocation does not say which directory is the state."""
-        self._tracker: ChangeTracker | None = None
-        self._tree: CleanTree | None = None
+        self._fault: dict[str, str] = {}
+        """The outputs that say why it fails although it has exited with 0."""
+        self._scan: Scan | None = None
 
     def run(self) -> Exit:
         """Raise UserError or OSError."""
@@ -59,7 +66,8 @@ class SingleCommand:
         for warning in self._warnings:
             write_log(f"warning: {warning}")
         # This comes last, because the exit code says that the output is complete.
-        write_outputs(self._output, {WARNINGS_OUTPUT: "\n".join(self._warnings), "exit_code": str(ended.code)})
+        outputs = {WARNINGS_OUTPUT: "\n".join(self._warnings), **self._fault, "exit_code": str(ended.code)}
+        write_outputs(self._output, outputs)
         return ended
 
     def _create_outputs(self) -> None:
@@ -86,28 +94,27 @@ class SingleCommand:
         stdout = tries / "1"
         self._seed_outputs()
 
-        def run_try(number: int, stdin: Path) -> Exit:
+        def run_try(number: int, stdin: Path, surroundings: Surroundings) -> Exit:
             nonlocal stdout
             if number > 1:  # a new file, because the daemon could not tell a rewritten one from one that has grown
                 stdout.unlink()
                 stdout = tries / str(number)
-                if self._tree is not None:
-                    self._tree.reset()
                 if not self._has_unknown_state:
                     self._reset_outputs()
             with stdout.open("wb") as file:
-                return self._launcher.run(self._invocation.arguments, FileCapture(file), stdin)
+                return self._launcher.run(self._invocation.arguments, FileCapture(file), stdin, surroundings)
 
         ended = self._set_up_and_run(run_try)
         if not self._launcher.is_stopping:
-            scan = self._tracker.collect(self._tree) if self._tracker and self._tree else None
-            store_output(self._invocation, self._temporary, [stdout], scan)
+            store_output(self._invocation, self._temporary, [stdout], self._scan)
         return ended
 
     def _run_with_state(self) -> Exit:
         os.environ.setdefault("PYTHONUNBUFFERED", "1")  # no save has what is still in a program's memory
         capture = SavedCapture(self._temporary)
-        ended = self._set_up_and_run(lambda _, stdin: self._launcher.run(self._invocation.arguments, capture, stdin))
+        ended = self._set_up_and_run(
+            lambda _, stdin, surroundings: self._launcher.run(self._invocation.arguments, capture, stdin, surroundings)
+        )
         if not capture.has(Marker.RUNNING):
             write_outputs(self._output, {CLEAN_EXIT_OUTPUT: "true"})
         if self._launcher.is_stopping:  # the second save must not wait. After a cancellation, the next step stores
@@ -119,7 +126,7 @@ class SingleCommand:
                 "to repeat that work, roll back with `coterie state upload NAME --version N`, and start a new run",
             )
         if capture.has(Marker.MISMATCHED):
-            if self._invocation.version >= 3 and not ended.code:
+            if self._invocation.is_strict and not ended.code:
                 raise UserError(_MISMATCH, "check the output, which is delivered all the same, or start a new run")
             self._warnings.append(f"check the output: {_MISMATCH}")
         if capture.has(Marker.UNCLEAN):
@@ -128,53 +135,42 @@ class SingleCommand:
 
     def _set_up_and_run(self, run_try: _RunTry) -> Exit:
         stdin = Path(os.devnull)
+        probe = None
         if self._invocation.has_stdin:
             from coterie.features.exec.job.files import fetch_stdin
 
             stdin = fetch_stdin(self._temporary)
+        elif self._invocation.has_unsent_input:
+            probe = InputProbe()
+            stdin = probe.path
         write_log(FIRST_LINE)
         try:
-            self._set_up()
-            changes = self._watch_files()
-            ended = self._run_with_retries(run_try, stdin)
+            files = SingleFiles(self._launcher, self._home, self._temporary, is_tracked=not self._has_unknown_state)
+            ended = self._run_with_retries(run_try, stdin, files)
         finally:
             write_log(LAST_LINE)
+        if self._launcher.is_stopping:
+            return ended
         if ended.has_left_writer:
-            self._warnings.append(
-                "the command left a process in the background, whose later output is not delivered; "
-                "if you need that, end the script with `wait`"
-            )
-        if changes is not None and not self._launcher.is_stopping:
-            self._warnings += changes.list_warnings()
+            self._warnings.append(LEFTOVER_WARNING)
+        self._scan, left = files.collect(has_succeeded=not ended.code)
+        if left.notice:
+            self._warnings.append(left.notice)
+        if probe is not None and probe.was_read():
+            self._fault = {FAULT_OUTPUT: "the command read its standard input, which was not sent"}
+            return Exit(1, self._fault[FAULT_OUTPUT])
+        if left.error:
+            self._fault = {FAULT_OUTPUT: left.error, ADVICE_OUTPUT: left.advice}
+            return Exit(LEFT_FILES, left.error)
         return ended
 
-    def _set_up(self) -> None:
-        if not self._invocation.has_changes:
-            self._launcher.set_up()
-            return
-        from coterie.features.exec.job.changes.tracker import ChangeTracker  # slow to import
-
-        self._tracker = ChangeTracker(self._invocation, Path.cwd(), self._temporary / ".coterie-originals")
-        self._launcher.set_up()
-        self._tracker.finish_set_up()
-        self._tree = self._tracker.adopt_checkout()
-
-    def _watch_files(self) -> ChangeFinder | None:
-        if self._invocation.has_changes:
-            return ChangeFinder(Path.cwd(), self._home, self._launcher.directory, [Path.cwd()])
-        kept = list(self._invocation.outputs)
-        if self._invocation.state:
-            kept.append(self._invocation.state)
-        elif self._has_unknown_state:
-            return None
-        directory = self._launcher.directory
-        return ChangeFinder(Path.cwd(), self._home, directory, [directory / name for name in kept])
-
-    def _run_with_retries(self, run_try: _RunTry, stdin: Path) -> Exit:
+    def _run_with_retries(self, run_try: _RunTry, stdin: Path, files: SingleFiles) -> Exit:
         launcher = self._launcher
         failures = 0
         while not launcher.is_stopping:
-            ended = run_try(failures + 1, stdin)
+            if failures:
+                files.reset()
+            ended = run_try(failures + 1, stdin, Surroundings(files.place))
             failures += 1
             if not ended.code or launcher.is_stopping or failures > self._invocation.retries:
                 return ended

@@ -15,7 +15,7 @@ from coterie.features.exec.local.delivery_log import Claim, Delivered, DeliveryL
 from coterie.features.exec.local.records import Destination
 from coterie.features.exec.options import name_output
 from coterie.features.exec.receive.changes.received import ReceivedChanges
-from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, escape_name, iter_entries
+from coterie.formats.file_archive import CHUNK_BYTES, LEFT_PREFIX, FileEntry, escape_name, iter_entries
 from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.relative_paths import is_in_git, is_within
 from coterie.system.directories import ignores_case, open_directory
@@ -57,6 +57,11 @@ class DeliveryNotes:
     @property
     def failure_count(self) -> int:
         return self.problems.total + self.changed.total + self.unnamed.total
+
+
+def is_result(entry: FileEntry) -> bool:
+    """Return whether it is a file of an output directory."""
+    return not entry.is_directory and entry.name != CHANGE_FILE and not entry.name.startswith(LEFT_PREFIX)
 
 
 class LocalFiles:
@@ -119,7 +124,7 @@ class LocalFiles:
                 continue
             with archive.open(info) as content:
                 name = self.write(entry, content, owner)
-            if not entry.is_directory and name != CHANGE_FILE:
+            if is_result(entry):
                 names.append(name)
         return names
 
@@ -129,7 +134,7 @@ class LocalFiles:
         `owner` is the number of the item or the batch that has written it, as the user counts them. Return the file's
         name, which has a suffix after a conflict.
         """
-        if self._is_discarding:
+        if self._is_discarding or entry.name.startswith(LEFT_PREFIX):
             return entry.name
         if entry.name == CHANGE_FILE and self._changes is not None and content is not None:
             self._changes.add_change(content, owner)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
-from coterie.features.exec.invocation import SINGLE_ARTIFACT, WARNINGS_OUTPUT
+from coterie.features.exec.invocation import ADVICE_OUTPUT, FAULT_OUTPUT, SINGLE_ARTIFACT, WARNINGS_OUTPUT
 from coterie.features.exec.local.records import Destination
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.shortened_lists import print_some
@@ -70,8 +70,20 @@ def format_output(run: str) -> str:
     return f"coterie output {run[:RUN_CHARS_SHOWN]}"
 
 
+def print_left_hints(run: str, advice: str) -> None:
+    print_message(f"hint: {advice}")
+    print_message(f"to fetch what was kept: {format_output(run)} --left DIR")
+
+
 def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scratch: Path) -> int:
     shown = options.shown
+    outputs = run["jobs"][0]["outputs"]
+    fault = outputs.get(FAULT_OUTPUT, "")
+    if fault and not outputs.get(ADVICE_OUTPUT) and not options.is_reading:  # its results would replace right ones
+        print_message(f"error: {fault}")
+        print_message("hint: add --stdin to send it, or </dev/null if the command needs none")
+        print_message(f"for its results without any input: {format_output(run['run'])}")
+        return 1
     artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
     failures: list[Failure] = []
     has_all_files = True
@@ -95,14 +107,18 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
                     has_all_files &= deliver_changes(changes, delivery)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
-    for warning in run["jobs"][0]["outputs"].get(WARNINGS_OUTPUT, "").splitlines():
+    for warning in outputs.get(WARNINGS_OUTPUT, "").splitlines():
         print_message(f"warning: {warning}")
+    if fault:
+        print_message(f"error: {fault}")
+    if advice := outputs.get(ADVICE_OUTPUT):
+        print_left_hints(run["run"], advice)
     if run["status"] == "success" and not failures:
         if not has_all_files:
             return 1
         shown.stdout.raise_if_closed()
         return 0
-    code = run["jobs"][0]["outputs"].get("exit_code", "")
+    code = outputs.get("exit_code", "")
     if re.fullmatch(r"[1-9][0-9]{0,2}", code):
         return min(int(code), 255)
     if run["status"] == "cancelled" and run["kind"] == "command" and SINGLE_ARTIFACT not in artifacts:

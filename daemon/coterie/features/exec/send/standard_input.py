@@ -1,6 +1,7 @@
 """Uploads the standard input of `--stdin`, and notices input that is not sent."""
 
 import os
+import select
 import stat
 import sys
 from pathlib import Path
@@ -49,18 +50,17 @@ def _pack_stdin(part_bytes: int, scratch: Path) -> dict[str, Path]:
     return parts
 
 
-def warn_about_unsent_input(options: Options) -> bool:
-    """Return whether there is any. It stays unread, because it may belong to a loop around this command."""
-    lists = filter(None, (*options.each, options.each_row, options.each_chunk))
-    if options.stdin or not _count_waiting() or any(map(_is_stdin, lists)):
+def has_unsent_input(options: Options) -> bool:
+    """Return whether one command would miss input by reading. It stays unread, because it may belong to a loop."""
+    if options.stdin or options.has_items or options.cron or sys.__stdin__ is None:
         return False
-    remedy = "put it in a file" if options.has_items or options.cron else "add --stdin"
-    print_message(f"warning: standard input is not sent to the command; {remedy}, or add </dev/null to silence this")
-    return True
-
-
-def _is_stdin(path: Path) -> bool:
-    return str(path) == "-" or (path.exists() and os.path.samestat(path.stat(), os.fstat(0)))
+    mode = os.fstat(0).st_mode
+    if _count_waiting():
+        return True
+    if not stat.S_ISFIFO(mode) and not stat.S_ISSOCK(mode):
+        return False
+    is_ready = bool(select.select([0], [], [], 0)[0])  # without data, that is its end
+    return not is_ready or _count_waiting() > 0
 
 
 def _count_waiting() -> int:

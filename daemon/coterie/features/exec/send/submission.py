@@ -31,7 +31,7 @@ from coterie.features.exec.send.machines import (
 )
 from coterie.features.exec.send.missing_files import refuse_missing_files
 from coterie.features.exec.send.output_paths import find_item_aliases, rewrite_arguments
-from coterie.features.exec.send.standard_input import upload_stdin
+from coterie.features.exec.send.standard_input import has_unsent_input, upload_stdin
 from coterie.features.exec.send.tree import LocalTree, append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.features.exec.send.workflow import WorkflowBuilder
@@ -171,6 +171,11 @@ class Submission:
             has_output_seed=bool(self._output_seed and self._output_seed.members),
             is_state_named=bool(options.state and options.name),
             can_add=options.can_add,
+            discard=options.discard,
+            may_apply=not (
+                options.change_option or options.cron or options.state or options.batch_size or self._files.outside
+            ),
+            has_unsent_input=has_unsent_input(options),
             secrets=secrets if options.change_option else (),
         )
 

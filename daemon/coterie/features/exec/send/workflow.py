@@ -6,7 +6,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, WARNINGS_OUTPUT, Invocation
+from coterie.features.exec.invocation import (
+    ADVICE_OUTPUT,
+    FAULT_OUTPUT,
+    INVOCATION_VARIABLE,
+    STEP,
+    WARNINGS_OUTPUT,
+    Invocation,
+)
 from coterie.formats.generated_steps import PROJECT_VARIABLE, RUN_MODULE
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
 from coterie.generated.steps import (
@@ -59,7 +66,8 @@ class WorkflowBuilder:
         if state:
             store = self._build_step("Store the output so far", "store")
             steps.append({**store, "if": "cancelled() && steps.state.outcome == 'success'"})
-        return self.encode({STEP: self.build_job(steps, "exit_code", WARNINGS_OUTPUT, CLEAN_EXIT_OUTPUT)})
+        outputs = ("exit_code", WARNINGS_OUTPUT, FAULT_OUTPUT, ADVICE_OUTPUT, CLEAN_EXIT_OUTPUT)
+        return self.encode({STEP: self.build_job(steps, *outputs)})
 
     def _build_state_step(self, state: str) -> Document:
         if sanitize_name(state) != state:

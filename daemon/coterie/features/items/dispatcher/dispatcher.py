@@ -216,6 +216,7 @@ class Dispatcher:
             is_final = report.verdicts.get(result.position) is Verdict.FINAL
             self._pending.append(self._complete(records[result.position], result, machine, is_final=is_final))
             added += self._pending[-1].row.added
+            self.ledger.is_halting |= bool(self._pending[-1].row.left_advice)
         self._pending_bytes += len(data)
         session.reported = report.serial
         self._needs_commit.set()
@@ -257,7 +258,7 @@ class Dispatcher:
             has_added=bool(lines),
             added_start=added_start,
             is_added=row.position >= plan.total - plan.pending,
-            is_final=is_final,
+            is_final=is_final and not row.left_advice,  # with other options, it must run again
             shift=item.shift,
             key=item.key,
         )
@@ -278,7 +279,11 @@ class Dispatcher:
 
     def _assign(self) -> None:
         plan = self._items.plan
-        if (self.ledger.is_complete and self.ledger.total == len(self._items)) or self.ledger.has_too_many_failures:
+        if (
+            (self.ledger.is_complete and self.ledger.total == len(self._items))
+            or self.ledger.has_too_many_failures
+            or (self.ledger.has_halted and not self._awaited)
+        ):
             self._has_ended.set()
         elif self.ledger.has_spent_budget:
             self._stop(f"the run has reached --max-items {plan.items_max}, and further items remain")
@@ -377,6 +382,7 @@ def _restore_ledger(plan: Plan, journal: Journal, hosts: Hosts | None, now: floa
     starts_at = now + interval_s if is_successor and interval_s else -inf
     budget = plan.items_max - (manifest.done + manifest.failed - manifest.kept) if plan.items_max else inf
     ledger = Ledger(plan, bytes(journal.find_finished()), manifest.failed, starts_at, hosts, budget)
+    ledger.is_halting = manifest.has_left_files
     for host, seconds in manifest.pauses.items():
         ledger.pause(host, seconds, now)
     return ledger

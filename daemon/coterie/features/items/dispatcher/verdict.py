@@ -8,7 +8,8 @@ from coterie.lists.plan import Plan
 def explain_failure(plan: Plan, manifest: Manifest) -> str:
     """Return an empty string if the list has succeeded."""
     unfinished = manifest.total - manifest.done - manifest.failed
-    if not unfinished and manifest.failed <= (plan.count_allowed_failures(manifest.total) or 0):
+    is_tolerated = manifest.failed <= (plan.count_allowed_failures(manifest.total) or 0) and not manifest.has_left_files
+    if not unfinished and is_tolerated:
         return ""
     parts = [f"of {format_count(manifest.total, 'item')}, {manifest.failed} failed and {unfinished} did not finish"]
     for share in manifest.machines.values():

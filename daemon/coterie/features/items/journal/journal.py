@@ -83,6 +83,7 @@ class Journal:
             manifest.failures = []
             manifest.notices = []
             manifest.failed = 0
+            manifest.has_left_files = False
             manifest.errors = {}
             manifest.machines = {}
             manifest.history = []
@@ -137,6 +138,7 @@ class Journal:
         manifest.failures += (_describe_failure(row, is_json=manifest.has_json_items) for row in described)
         self._tally(rows)
         manifest.failed += len(failed)
+        manifest.has_left_files |= any(row.left_advice for row in failed)
         manifest.done += len(rows) - len(failed)
         added = sum(len(row.added) for row in rows)
         manifest.added += added

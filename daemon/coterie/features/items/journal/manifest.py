@@ -104,6 +104,8 @@ class Manifest:
     """The artifact with the list. A rerun of the job that has computed it makes the results worthless."""
     has_json_items: bool = False
     has_outputs: bool = False
+    has_left_files: bool = False
+    """Whether an item of this attempt of the run has failed for that reason, which no limit of failures allows."""
     version: Annotated[int, Field(ge=1, le=VERSION)] = 1
     """That of the plan."""
 

@@ -50,8 +50,6 @@ class Lease:
     lane: int
     tries: tuple[Try, ...]
     step: Step = Step.SEPARATE
-    is_near_end: bool = False
-    """Whether the lane may get no further lease."""
 
 
 class Verdict(StrEnum):

@@ -10,6 +10,7 @@ Invariants, which `check_invariants` verifies:
 - With `plan.is_at_most_once`, an item whose try may have started, but has no verdict, is *abandoned* instead.
 - A lease is granted only while fewer than `plan.jobs` exist, and with a rate, it has a single try.
 - With `hosts`, no try is granted while its host is cooling.
+- Once it `is_halting`, only the groups that have begun get further leases.
 """
 
 import heapq
@@ -77,6 +78,7 @@ class Ledger:
         self._abandoned: dict[int, Work] = {}
         self.machines = Machines()
         self.failed_count = failed_count
+        self.is_halting = False
 
     @property
     def total(self) -> int:
@@ -86,6 +88,11 @@ class Ledger:
     def has_spent_budget(self) -> bool:
         """Whether all items that could start have their results, and others remain."""
         return self._backlog.budget <= 0 < self._unfinished_count == self._backlog.fresh_count
+
+    @property
+    def has_halted(self) -> bool:
+        """Whether the items that were running when it began to halt have ended."""
+        return self.is_halting and not any(pilot.held or pilot.groups for pilot in self._pilots.values())
 
     @property
     def is_complete(self) -> bool:
@@ -252,7 +259,7 @@ class Ledger:
     def _start_work(self, claim: str, usable: set[str], now: float) -> Lease | None:
         pilot = self._pilots[claim]
         lane = min(pilot.requests.keys() - pilot.groups.keys(), default=None)
-        if lane is None or pilot.machine not in usable:
+        if lane is None or pilot.machine not in usable or self.is_halting:
             return None
         taken = self._take_work(claim, usable)
         if not taken:
@@ -301,8 +308,7 @@ class Ledger:
 
     def _grant(self, pilot: PilotState, lane: int, taken: list[Work], step: Step, now: float) -> Lease:
         tries = tuple(self._build_try(work, now) for work in taken)
-        is_near_end = step in (Step.SEPARATE, Step.CLOSE_GROUP) and len(self._backlog) <= self._lease_count
-        lease = Lease(pilot.requests.pop(lane), lane, tries, step, is_near_end)
+        lease = Lease(pilot.requests.pop(lane), lane, tries, step)
         held = self._hold(pilot, lease, taken, now)
         if self._plan.rate and tries:
             self._next_start_at = max(self._next_start_at, now - LATENESS_S_MAX) + 1 / self._plan.rate

@@ -14,7 +14,7 @@ from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
-from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE
+from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, Separation
 from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, LimitExceeded, SupervisorLost
 from coterie.sandbox.output_reader import OutputListener
 from coterie_protocols.names import PILOT_ACTION
@@ -36,6 +36,7 @@ async def run_pilot_step(
             "part_bytes": part_bytes,
             "memory": memory,
             "is_serial": assignment.is_serial,
+            "separation": services.separations.get(assignment.run.id) or Separation.MOUNTS,
             "items_at_once": _count_items_at_once(call, assignment, slots),
         }
         variables = {**call.variables, **call.env, SETTINGS_VARIABLE: json.dumps(settings)}
@@ -60,7 +61,7 @@ def _find_assignment(services: PilotServices, call: ActionCall, job: RunningJob)
         raise ActionFailed(f"{PILOT_ACTION} is only for the jobs that `coterie exec` generates")
     owner = node.runs.get_owners(run)[-1]
     account = None if owner == node.me else owner
-    is_serial = call.inputs.get(SERIAL_INPUT) == "true" or bool(services.serial_runs.get(run.id))
+    is_serial = call.inputs.get(SERIAL_INPUT) == "true"
     return Assignment(run, attempt.claimed_task, attempt.claim, dispatcher.id, account, is_serial)
 
 

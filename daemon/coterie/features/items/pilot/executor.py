@@ -3,6 +3,7 @@
 from typing import Protocol
 
 from coterie.features.items.pilot.reports import Progress, Reports
+from coterie.lists.executor_frames import Separation
 
 
 class CannotStartItems(Exception):
@@ -13,13 +14,16 @@ class ExecutorKilled(Exception):
     """All processes of the job have ended, as at one of its limits. The message is for the user."""
 
 
-class NeedsSerialPilot(Exception):
-    """Tries cannot run at once on this machine. Those that did may have left marks, so the set-up must be repeated."""
+class TryStrayed(Exception):
+    """The tries were not kept apart. They may have left marks, so the set-up must be repeated for `separation`."""
+
+    def __init__(self, separation: Separation) -> None:
+        self.separation = separation
 
 
 class Executor(Protocol):
-    async def set_up(self) -> None:
-        """Raise CannotStartItems."""
+    async def set_up(self) -> bool:
+        """Return whether it can have only one lane. Raise CannotStartItems."""
         ...
 
     async def run_lease(self, progress: Progress, reports: Reports, *, stops_at_failure: bool) -> None:
@@ -28,6 +32,6 @@ class Executor(Protocol):
         If a try takes long, report the earlier ones and give the later ones back. A record that has an archive must be
         the last, because its report has to wait for a copy.
 
-        Raise CannotStartItems, ExecutorKilled, NeedsSerialPilot, or UserError if the items should go elsewhere.
+        Raise CannotStartItems, ExecutorKilled, TryStrayed, or UserError if the items should go elsewhere.
         """
         ...

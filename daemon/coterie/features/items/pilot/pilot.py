@@ -26,11 +26,12 @@ from coterie.features.items.messages import (
     Parked,
     Welcome,
 )
-from coterie.features.items.pilot.executor import CannotStartItems, Executor, ExecutorKilled, NeedsSerialPilot
+from coterie.features.items.pilot.executor import CannotStartItems, Executor, ExecutorKilled, TryStrayed
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.pilot.slots import LentSlots, Permit, SlotPool, Tenant
 from coterie.features.items.service import ItemsService
 from coterie.features.items.versions import get_list_version
+from coterie.lists.executor_frames import Separation
 from coterie.lists.plan import Item
 from coterie.lists.records import Record, Row
 from coterie.system.changes import ChangeNotifier
@@ -49,7 +50,7 @@ LAST_COMMIT_S_MAX: Final = 30.0
 COPYING_MAX: Final = 4
 """While this many archives are being copied to other machines, a lane that has another one waits."""
 KILLED_EXIT_CODE: Final = 137
-SERIAL_RUNS_MAX: Final = 256
+STRAYED_RUNS_MAX: Final = 256
 
 log = structlog.get_logger(__name__)
 
@@ -59,8 +60,8 @@ class PilotServices:
     service: ItemsService
     run_blobs: RunBlobs
     lent_slots: LentSlots
-    serial_runs: BoundedCache[RunId, bool] = field(default_factory=lambda: BoundedCache(SERIAL_RUNS_MAX))
-    """The runs whose next pilot here must be serial. If one is forgotten, that pilot finds out again."""
+    separations: BoundedCache[RunId, Separation] = field(default_factory=lambda: BoundedCache(STRAYED_RUNS_MAX))
+    """For the next pilot here of a run whose tries have strayed. If one is forgotten, that pilot finds out again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +103,7 @@ class Pilot:
         self._assignment = assignment
         self._executor = executor
         self._mask = mask
+        self._is_serial = assignment.is_serial
         self._reports = Reports(get_list_version(assignment.run, assignment.dispatcher))
         self._answers: dict[int, _Answer] = {}
         self._lanes: list[_Lane] = []
@@ -121,7 +123,7 @@ class Pilot:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stay_connected)
             try:
-                await self._executor.set_up()
+                self._is_serial |= await self._executor.set_up()
             except CannotStartItems as error:
                 self._departure = error
             else:
@@ -232,7 +234,7 @@ class Pilot:
             self._leave(TryLater("its machine is draining or stopping"))
         elif self._must_yield() and not any(lane.has_group for lane in self._lanes):
             self._leave(TryLater("it has made room for another job"))
-        lanes_max = 1 if self._assignment.is_serial else LANES_MAX
+        lanes_max = 1 if self._is_serial else LANES_MAX
         self._send_offer(min(lanes_max, pool.count_slots()))
         if self._welcome is None:
             return
@@ -266,7 +268,10 @@ class Pilot:
                 if progress.records and progress.records[-1].row.parts:
                     pool.release(lane.permit)
                     await self._copying.acquire()
-                    nursery.start_soon(self._copy_and_report, progress)
+                    if any(record.row.left_advice for record in progress.records):  # no further item may start
+                        await self._copy_and_report(progress)
+                    else:
+                        nursery.start_soon(self._copy_and_report, progress)
                 else:
                     self._reports.report(progress)
                 if self._must_yield() or self._departure is not None:
@@ -313,9 +318,9 @@ class Pilot:
         except (CannotStartItems, UserError) as error:
             progress.is_cut_short = True
             self._leave(error)
-        except NeedsSerialPilot:
-            self._services.serial_runs.put(self._assignment.run.id, True)
-            self._leave(TryLater("its items have to run one at a time"))
+        except TryStrayed as error:
+            self._services.separations.put(self._assignment.run.id, error.separation)
+            self._leave(TryLater("its items have to be kept apart in another way"))
         except ExecutorKilled as error:
             self._blame(progress, self._mask(str(error)))
         finally:

@@ -14,10 +14,10 @@ from coterie.engine.retry import DELAY_S_MAX
 from coterie.features.items.ledger.leases import Retry, Try, Verdict
 from coterie.features.items.ledger.ledger import PAUSE_S_MAX
 from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
-from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, NeedsSerialPilot
+from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, TryStrayed
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.formats.file_archive import CHUNK_BYTES
-from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, ToExecutor
+from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, Separation, ToExecutor
 from coterie.lists.fields import parse_json_untrusted
 from coterie.lists.plan import Item, Piece, name_pack
 from coterie.lists.records import Part, Record, Row, decode_record_untrusted, decode_row_untrusted, encode_frame
@@ -85,7 +85,7 @@ class SandboxedExecutor:
         """Masking comes first, because a part of a secret would not be recognized."""
         return self._call.masker.mask(text.encode(errors="replace").decode())[:chars_max]
 
-    async def set_up(self) -> None:
+    async def set_up(self) -> bool:
         try:
             self._control = await self._accept()
             frame, _ = await self._control.receive()
@@ -95,6 +95,7 @@ class SandboxedExecutor:
             raise CannotStartItems(await self._wait_for_exit()) from None
         except _MALFORMED as error:
             raise CannotStartItems(_describe_malformed(error)) from None
+        return bool(frame.get("is_serial"))
 
     async def _accept(self) -> _Connection:
         stream = await self._listener.accept()
@@ -177,7 +178,7 @@ class SandboxedExecutor:
                 case FromExecutor.UNABLE:
                     raise CannotStartItems(self.mask(str(frame["reason"])))
                 case FromExecutor.STRAYED:
-                    raise NeedsSerialPilot
+                    raise TryStrayed(Separation(frame["separation"] + 1))
                 case FromExecutor.DONE:
                     return
                 case _:
@@ -201,10 +202,12 @@ class SandboxedExecutor:
             progress.records.append(Record(self._mask_row(row._replace(has_archived_files=False)), data))
 
     def _mask_row(self, row: Row) -> Row:
+        if row.stderr_tail:
+            row = row._replace(stderr_tail=self.mask(row.stderr_tail))
         if not row.error:
             return row
         return row._replace(
-            error=self.mask(row.error), masked_item=self.mask(row.item), stderr_tail=self.mask(row.stderr_tail)
+            error=self.mask(row.error), masked_item=self.mask(row.item), left_advice=self.mask(row.left_advice)
         )
 
     async def _store_part(self, archive: _Archive, name: str) -> None:
@@ -235,7 +238,6 @@ def _describe_lease(progress: Progress) -> dict[str, object]:
     return {
         "tries": [{name: getattr(attempt, name) for name in _TRY_FIELDS} for attempt in lease.tries],
         "step": lease.step,
-        "is_near_end": lease.is_near_end,
     }
 
 

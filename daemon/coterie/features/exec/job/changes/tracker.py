@@ -21,15 +21,15 @@ from coterie.features.exec.changes.change import (
 )
 from coterie.features.exec.changes.job_repository import JobRepository
 from coterie.features.exec.invocation import CHANGE_FILE, Invocation
-from coterie.features.exec.job.left_behind import is_bookkeeping
 from coterie.formats.file_archive import FileEntry, Scan, escape_name, scan_outputs
 from coterie.sandbox.removal import remove_path
-from coterie.tries.clean_tree import CleanTree, Differences
+from coterie.tries.clean_tree import CleanTree
+from coterie.tries.left_files import LeftFileFinder
+from coterie.tries.tree import BYTECODE_DIR, Differences, Tree
 from coterie_protocols.errors import UserError
 
 SECRET_CHARS_MIN: Final = 8
 """A shorter value is likely to occur by chance."""
-LEFT_BEHIND_MAX: Final = 20
 
 
 class ItemInput(NamedTuple):
@@ -46,40 +46,52 @@ class ChangeTracker:
     The constructor and the methods raise UserError or OSError.
     """
 
+    _finder: LeftFileFinder
+
     def __init__(self, invocation: Invocation, top: Path, storage: Path) -> None:
         self._invocation = invocation
         self._top = top
         self._storage = storage
         self._repository = JobRepository(top, storage) if invocation.has_repository else None
         self._submitted = CleanTree.copy(top, storage / "submitted").top
-        self._clean = self._submitted
+        self.clean = self._submitted
         outputs = (os.path.normpath(f"{invocation.directory}/{name}") for name in invocation.outputs)
         self._skipped = tuple(f"{name}/" for name in (*outputs, *[".git"] * invocation.has_repository))
         values = {name: os.environ.get(name, "").strip() for name in invocation.secrets}
         self._secrets = {name: os.fsencode(value) for name, value in values.items() if len(value) >= SECRET_CHARS_MIN}
 
-    def finish_set_up(self) -> None:
+    def finish_set_up(self, finder: LeftFileFinder) -> None:
+        self._finder = finder
         if self._invocation.has_set_up:
-            self._clean = CleanTree.copy(self._top, self._storage / "clean").top
+            self.clean = CleanTree.copy(self._top, self._storage / "clean").top
+        for name in self._invocation.covered:
+            (self.clean / name).mkdir(parents=True, exist_ok=True)
 
     def adopt_checkout(self) -> CleanTree:
-        return CleanTree.adopt(self._top, self._clean)
+        return CleanTree.adopt(self._top, self.clean)
 
-    def create_tree(self, top: Path) -> CleanTree:
-        return CleanTree.copy(self._clean, top)
+    def collect(self, tree: Tree, input_name: str = "", original: Path | None = None) -> tuple[Scan, list[str]]:
+        """Return a try's output files followed by its change, and the changed files that are in neither.
 
-    def collect(self, tree: CleanTree, item: ItemInput | None = None) -> Scan:
-        """Return a try's output files, followed by its change. A change that cannot be returned is a problem."""
+        A change that cannot be returned is a problem. For the other arguments, see `ItemInput`.
+        """
+        item = ItemInput(input_name, original) if input_name else None
         directory = tree.top / self._invocation.directory
         scan = scan_outputs(directory, self._invocation.outputs)
+        left: list[str] = []
         try:
-            change, _ = self.find_change(tree, item)
+            change, left = self._find_change(tree, item)
             if any(change):
                 self._refuse_secrets(change, tree.top, item)
                 scan.entries.append(self._write(change, tree.top, item, directory / CHANGE_FILE))
         except (UserError, OSError) as error:
             scan.problems.append(escape_name(f"its change was not returned: {error}"))
-        return scan
+        return scan, [name for name in left if not self._has_secret(tree.top, name)]
+
+    def _has_secret(self, top: Path, name: str) -> bool:
+        path = find_file(top, name)
+        is_in_content = path is not None and any(_count(value, path) for value in self._secrets.values())
+        return is_in_content or bool(self._find_secret_in(name))
 
     def _write(self, change: Change, top: Path, item: ItemInput | None, path: Path) -> FileEntry:
         draft = self._storage / f"change-{os.urandom(8).hex()}"
@@ -93,18 +105,19 @@ class ChangeTracker:
     def _find_old(self, name: str, item: ItemInput | None) -> Path | None:
         return _find_input(name, item) or find_file(self._submitted, name)
 
-    def find_change(self, tree: CleanTree, item: ItemInput | None) -> tuple[Change, list[str]]:
-        """Also return all changed files that stay behind. The change names only some of them."""
+    def _find_change(self, tree: Tree, item: ItemInput | None) -> tuple[Change, list[str]]:
+        """Also return all changed files that stay behind."""
         differences = tree.compare(lambda name: f"{name}/".startswith(self._skipped))
         names = set(differences.files)
         if item is not None and item.original is not None:
             names.add(item.name)
         names = {name for name in names if not self._is_in_new_cache(tree.top, name)}
+        names = {name for name in names if not self._finder.is_discarded(tree.top, name)}
         ignored = self._select_ignored(tree.top, names, differences, item)
         staying = {name for name in ignored if not self._is_named_like_input(name, item)}
         if any(self._is_deleted(tree.top, name, item) for name in names):
             # Any ignored file may be what has become of the deleted one, as after `gzip a.log` or `mv a build/`.
-            staying = {name for name in staying if self._is_by_product(tree.top, name)}
+            staying = {name for name in staying if self._finder.is_by_product(tree.top, name)}
         entries: list[Entry] = []
         left: list[str] = []
         for name in sorted(names):
@@ -119,28 +132,16 @@ class ChangeTracker:
         made = [name for name in differences.made_directories if name not in ignored]
         made = [name for name in made if not is_reserved(name) and not self._is_in_new_cache(tree.top, f"{name}/")]
         removed = [name for name in differences.removed_directories if not is_reserved(name)]
-        shown = [name for name in left if not self._find_secret_in(name)]
-        shown.sort(key=lambda name: name.count("/"))
-        return Change(entries, made, removed, shown[:LEFT_BEHIND_MAX], len(left)), left
+        return Change(entries, made, removed), left
 
     def _is_deleted(self, top: Path, name: str, item: ItemInput | None) -> bool:
         if find_file(top, name) is not None or is_reserved(name):
             return False
         return self._compare(name, None, item) is not None
 
-    def _is_by_product(self, top: Path, name: str) -> bool:
-        """Return whether a file is new, and hidden or part of installed packages."""
-        if find_file(self._submitted, name):
-            return False
-        if any(
-            part.startswith(".") or part == "node_modules" or part.endswith(".egg-info") for part in name.split("/")
-        ):
-            return True
-        return any(os.path.exists(top / parent / "pyvenv.cfg") for parent in Path(name).parents[:-1])
-
     def _compare(self, name: str, path: Path | None, item: ItemInput | None) -> Entry | None:
         new = read_version(path)
-        if new == read_version(_find_input(name, item) or find_file(self._clean, name)):
+        if new == read_version(_find_input(name, item) or find_file(self.clean, name)):
             return None
         old = read_version(self._find_old(name, item))
         return None if old == new else Entry(name, old, new)
@@ -148,7 +149,7 @@ class ChangeTracker:
     def _is_in_new_cache(self, top: Path, name: str) -> bool:
         """Every item would write its own `__pycache__`, and they would all conflict."""
         parents = [str(parent) for parent in Path(f"{name}x").parents][:-1]
-        is_cached = any(is_bookkeeping(f"{top}/{parent}") and not is_reserved(parent) for parent in parents)
+        is_cached = any(_is_cache(f"{top}/{parent}") and not is_reserved(parent) for parent in parents)
         return is_cached and not os.path.lexists(self._submitted / name)
 
     def _select_ignored(self, top: Path, names: set[str], differences: Differences, item: ItemInput | None) -> set[str]:
@@ -197,3 +198,9 @@ def _count(value: bytes, path: Path) -> int:
         count += window.count(value)
         tail = window[1 - len(value) :]
     return count
+
+
+def _is_cache(directory: str) -> bool:
+    """Tools mark their caches with CACHEDIR.TAG. Only hidden ones count, because Cargo also marks its results."""
+    name = os.path.basename(directory)
+    return name == BYTECODE_DIR or (name.startswith(".") and os.path.exists(os.path.join(directory, "CACHEDIR.TAG")))

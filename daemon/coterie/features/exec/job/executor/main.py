@@ -5,20 +5,24 @@ import os
 import signal
 import threading
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.job.checkout import Checkout, set_up_checkout
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.executor.lane import Lane, Shared
-from coterie.features.exec.job.executor.trees import Trees
 from coterie.features.exec.job.launcher import Launcher
 from coterie.features.exec.placeholders import ItemKind, Template
+from coterie.formats.file_archive import escape_name, scan_outputs
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.lists.executor.connection import Connection, PilotGone
 from coterie.lists.executor.memory_watch import MemoryWatch
 from coterie.lists.executor.thread_limits import limit_threads
-from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor
-from coterie_protocols.errors import UserError
+from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor, Separation
+from coterie.tries.trees import Needs, Trees
+from coterie_protocols.errors import UserError, format_truncated_list
 
 
 def run_executor(invocation: Invocation, temporary: Path) -> int:
@@ -26,21 +30,29 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
     control = Connection(address)
     home = Path(os.environ["HOME"])
-    kind = _choose_trees(invocation)
-    trees = kind(invocation, Path.cwd(), home, temporary / ".coterie-lanes", is_serial=settings["is_serial"])
     launcher = Launcher(invocation)
     launcher.prepare()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, _raise_gone)
     lanes: list[Lane] = []
     with suppress(PilotGone):
-        if not _set_up(launcher, trees, control):
+        write_log(FIRST_LINE)
+        try:
+            checkout = set_up_checkout(launcher, home, temporary, partial(_require_empty_outputs, launcher))
+            trees = _create_trees(launcher, checkout, temporary, settings)
+        except (UserError, OSError) as error:
+            control.send(FromExecutor.UNABLE, reason=error.describe() if isinstance(error, UserError) else str(error))
             return 1
-        limit_threads(settings["items_at_once"])
+        finally:
+            write_log(LAST_LINE)
+        control.send(FromExecutor.READY, is_serial=trees.is_serial)
+        limit_threads(1 if trees.is_serial else settings["items_at_once"])
         template = Template(invocation.arguments, _get_item_kind(invocation), invocation.aliases)
         memory = MemoryWatch(settings["memory"])
+        exchange = Path(settings["exchange"])
+        is_slowed = trees.is_serial and settings["items_at_once"] > 1
         shared = Shared(
-            launcher, template, trees, memory, Path(settings["exchange"]), settings["part_bytes"], temporary
+            launcher, template, trees, checkout, memory, exchange, settings["part_bytes"], temporary, is_slowed
         )
         while True:
             control.receive()
@@ -52,14 +64,6 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     for lane in lanes:
         lane.busy.acquire()  # its command gets its grace period, and it starts no other
     return 0
-
-
-def _choose_trees(invocation: Invocation) -> type[Trees]:
-    if not invocation.has_changes:
-        return Trees
-    from coterie.features.exec.job.executor.clean_trees import CleanTrees  # slow to import
-
-    return CleanTrees
 
 
 def _get_item_kind(invocation: Invocation) -> ItemKind:
@@ -74,16 +78,30 @@ def _raise_gone(*_: object) -> None:
     raise PilotGone
 
 
-def _set_up(launcher: Launcher, trees: Trees, control: Connection) -> bool:
-    write_log(FIRST_LINE)
-    try:
-        trees.prepare_set_up()
-        launcher.set_up()
-        trees.finish_set_up()
-    except (UserError, OSError) as error:
-        control.send(FromExecutor.UNABLE, reason=str(error))
-        return False
-    finally:
-        write_log(LAST_LINE)
-    control.send(FromExecutor.READY)
-    return True
+def _require_empty_outputs(launcher: Launcher) -> None:
+    """Directories that the set-up has made there stay, for each item."""
+    invocation = launcher.invocation
+    files = [
+        entry.name for entry in scan_outputs(launcher.directory, invocation.outputs).entries if not entry.is_directory
+    ]
+    if files and invocation.is_strict:
+        names = format_truncated_list(map(escape_name, files))
+        raise UserError(
+            f"--setup wrote files into --output, which belong to no item: {names}",
+            "write them elsewhere",
+        )
+    for name in files:
+        (launcher.directory / name).unlink()
+    for name in invocation.outputs:
+        (launcher.directory / name).mkdir(parents=True, exist_ok=True)
+
+
+def _create_trees(launcher: Launcher, checkout: Checkout, temporary: Path, settings: dict[str, Any]) -> Trees:
+    invocation = launcher.invocation
+    needs = Needs(
+        has_own_files=bool(invocation.outputs or invocation.has_input_files or invocation.has_changes),
+        needs_checkout_path=launcher.may_know_path,
+        is_serial=settings["is_serial"],
+        clean_copy=None if checkout.tracker is None else checkout.tracker.clean,
+    )
+    return Trees(checkout.set_up, needs, temporary / "lanes", Separation(settings["separation"]))

@@ -13,7 +13,7 @@ from coterie.cli.render.output import print_message, show_status
 from coterie.cli.runs.follow import POLL_INTERVAL_S, RunFollower
 from coterie.client.calls.client import Client
 from coterie.client.list_source import DaemonList
-from coterie.features.exec.invocation import STEP
+from coterie.features.exec.invocation import LEFT_FILES, STEP
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.lists.report import FailureReport, encode_list
@@ -97,6 +97,8 @@ class ListDelivery:
                 self._write(record)
                 if record.row.error:
                     self._failures.add(record.row, None if self._options.as_json else self._outputs.iter_stdout(record))
+                else:
+                    self._failures.add_success(record.row)
                 if self._is_interrupted:
                     break
             self._stdout.flush()
@@ -174,6 +176,8 @@ class ListDelivery:
         if is_success:
             self._stdout.raise_if_closed()
         self._failures.print_conclusion(run, self._count_items(run, unfinished), is_delivered=has_all_files)
+        if self._failures.left_advice:
+            return LEFT_FILES
         return 0 if is_success else 1
 
     def _count_items(self, run: "RunDocument", unfinished: int) -> "MapDocument":

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.lists import format_errors, format_result
 from coterie.cli.render.output import colorize, print_message, print_success
-from coterie.features.exec.receive.outcome import format_output
+from coterie.features.exec.receive.outcome import format_output, print_left_hints
 from coterie.features.exec.receive.shortened_lists import print_some
 from coterie.formats.file_archive import escape_name
-from coterie.formats.humanize import truncate_to_line
+from coterie.formats.humanize import format_count, truncate_to_line
 from coterie.formats.map_progress import TEXT_CHARS_MAX, ErrorGroup, NamedItem
 from coterie.lists.records import Row
 from coterie.lists.tallies import count_failure, select_commonest
@@ -33,15 +33,27 @@ class FailureReport:
         self._printing_count = 0
         """The failed items that have standard output."""
         self.count = 0
+        self.left_advice = ""
+        """That of the first item which has left files."""
+        self._noisy_count = 0
+        """The successful items that have written to standard error."""
+        self._noisy_example = ""
 
     def has(self, position: int) -> bool:
         return position < len(self._has_failed) and bool(self._has_failed[position])
+
+    def add_success(self, row: Row) -> None:
+        if row.stderr_tail:
+            self._noisy_count += 1
+            example = f"item {row.number}: {truncate_to_line(row.stderr_tail, TEXT_CHARS_MAX)}"
+            self._noisy_example = self._noisy_example or example
 
     def add(self, row: Row, stdout: Iterator[bytes] | None) -> None:
         """`stdout` is None if the user already gets it."""
         self._has_failed += bytes(max(0, row.position + 1 - len(self._has_failed)))
         self._has_failed[row.position] = 1
         self.count += 1
+        self.left_advice = self.left_advice or row.left_advice
         item = escape_name(row.item)[:TEXT_CHARS_MAX]
         count_failure(self._errors, row, NamedItem(row.number, item))
         if stdout is not None and row.stdout_size:
@@ -60,6 +72,9 @@ class FailureReport:
     def print_conclusion(self, run: "RunDocument", progress: "MapDocument", *, is_delivered: bool) -> None:
         """The last line is the result, unless an error about the delivery has to be the last word."""
         result = format_result(run, progress)
+        if self._noisy_count:
+            items = format_count(self._noisy_count, "successful item")
+            print_message(f"{items} wrote to standard error, such as {self._noisy_example}")
         if run["status"] == "success" and not self.count:
             if is_delivered:
                 print_success(result)
@@ -67,7 +82,10 @@ class FailureReport:
         if self._printing_count:
             print_message(f"for the output of failed items: {format_output(self._run)} --json")
         print_message(f"for the log: coterie logs {self._run[:RUN_CHARS_SHOWN]}{' --log-failed' * bool(self.count)}")
-        print_message(f"to retry: {self._retry}")
+        if self.left_advice:
+            print_left_hints(self._run, self.left_advice)
+        else:
+            print_message(f"to retry: {self._retry}")
         if run["status"] == "success":
             print_success(f"{result}, which --max-failures allows")
         else:

@@ -7,9 +7,8 @@ from datetime import UTC, datetime
 from itertools import chain
 from typing import Final
 
-from coterie.features.exec.invocation import CHANGE_FILE
 from coterie.features.exec.local.standard_output import StandardOutput
-from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.features.exec.receive.local_files import LocalFiles, is_result
 from coterie.lists.reading import OutputReader
 from coterie.lists.records import Record, Row
 
@@ -48,7 +47,7 @@ class ResultWriter:
         names: list[str] = []
         for entry, content in record.iter_files():
             name = self._files.write(entry, content, row.number)
-            if not entry.is_directory and name != CHANGE_FILE:
+            if is_result(entry):
                 names.append(name)
         return names
 

@@ -1,0 +1,36 @@
+"""Observes what a set-up adds to the source tree, and whether it leaves a server running."""
+
+import os
+from pathlib import Path
+
+from coterie.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
+from coterie.tries.processes import list_orphans
+from coterie.tries.tree import BYTECODE_DIR, iter_ancestry, walk
+
+
+class SetUp:
+    """Create it before the set-up, in the checkout `top`, and call `finish` if there was one."""
+
+    def __init__(self, top: Path) -> None:
+        self.top = top
+        self.travelled = {name for name, _ in walk(top)}
+        """The files and directories of the source tree."""
+        self.shared: set[str] = set()
+        """The topmost names of what tries share and may change: the set-up's directories, and its servers' files."""
+        self.has_server = False
+        self._earlier_processes = list_orphans()
+
+    def finish(self) -> None:
+        self.has_server = bool(list_orphans() - self._earlier_processes)
+        for name, is_directory in walk(self.top, "", lambda name: os.path.dirname(name) in self.shared):
+            is_new = name not in self.travelled and BYTECODE_DIR not in name.split("/")
+            if is_new and (is_directory or self.has_server):
+                self.shared.add(name)
+
+    def is_shared(self, name: str) -> bool:
+        return bool(self.shared) and not self.shared.isdisjoint(iter_ancestry(name))
+
+
+def has_container_engine_started() -> bool:
+    """The job's engine starts on first use, and then keeps its files there."""
+    return os.path.isdir(ENGINE_RUNTIME_DIR) and bool(os.listdir(ENGINE_RUNTIME_DIR))
