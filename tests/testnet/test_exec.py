@@ -116,7 +116,8 @@ def test_an_interrupted_run_keeps_its_finished_items(user) -> None:
     started.touch()
     user.write("list", "a\nb\nc\n")
     script = f'trap "exit 0" TERM INT; echo $1 | tee -a {started}; [ $(wc -l <{started}) != 2 ] || sleep 600'
-    process = user.start("--each", "list", "--jobs", "1", "--failed", "rest", "--", "sh", "-c", script, "sh")
+    options = ("--each", "list", "--jobs", "1", "--failed", "rest", "--exclude", str(started))
+    process = user.start(*options, "--", "sh", "-c", script, "sh")
     until(started.read_text, lambda text: "b" in text, WAIT_S_MAX)
     process.send_signal(signal.SIGINT)
     stdout, stderr = finish(process, 130)
@@ -206,7 +207,8 @@ def test_ten_thousand_items_have_one_result_each_although_a_machine_is_killed(cl
     started.touch()
     script = f"""echo "$RUNNER_NAME" >>{started}; printf '%s\\n' "$1"
         case $1 in *"99 "*) [ -e {user.home}/repaired ] || {{ echo broken >&2; exit 3; }} esac"""
-    process = user.start("--each", "list", "--failed", "failed", "--", "sh", "-c", script, "sh", "{}")
+    options = ("--each", "list", "--failed", "failed", "--exclude", str(started))
+    process = user.start(*options, "--", "sh", "-c", script, "sh", "{}")
     until(started.read_text, lambda text: "three" in text, WAIT_S_MAX)
     cluster.daemons[2].kill()
     try:

@@ -116,7 +116,8 @@ def test_files_elsewhere_give_a_mirrored_tree_elsewhere(user, tmp_path) -> None:
 def test_the_chunks_of_a_file_give_their_output_in_order(user) -> None:
     text = "".join(f"{number}\n" for number in range(500_000))
     user.write("big", text)
-    stdout, _ = user.run("--each-chunk", "big", "--chunk-size", "300kB", "sh", "-c", "[ ! -e big ] && gzip")
+    options = ("--each-chunk", "big", "--chunk-size", "300kB")
+    stdout, _ = user.run(*options, "sh", "-c", '[ -z "$(ls)" ] && gzip')
     assert gzip.decompress(stdout) == text.encode()
 
 
@@ -137,7 +138,10 @@ def test_files_keep_their_times_and_modes_and_empty_directories_travel(user) -> 
     (user.tree / "src" / "a").chmod(0o400)
     (user.tree / "src" / "empty").mkdir(mode=0o700)
     show = ("sh", "-c", "stat -c '%a %Y' src/a src/empty", "sh")
-    for seconds, options in enumerate([(), (), ("--each", "list"), ("--apply",)], 1):
+    for seconds, options in enumerate([(), (), ("--each", "list"), ("--apply",), ("--each", "list", "--apply")], 1):
         for path in (user.tree / "src").iterdir():
             os.utime(path, (seconds, seconds))
         assert user.run("--on", "two", *options, *show)[0].decode() == f"400 {seconds}\n700 {seconds}\n", options
+    user.run("--cron", "0 3 1 1 *", "--name", "times", "sh", "-c", "ls -A; stat -c %Y src/empty")
+    assert user.daemon.run_command("trigger", "workflow_dispatch", "-w", "times").code == 0
+    assert user.run("--resume", "times")[0].decode() == f"list\nsrc\n{seconds}\n"

@@ -3,7 +3,7 @@
 import os
 import shutil
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Self
 
@@ -108,12 +108,22 @@ class CleanTree:
                 clean.add(name)
             else:
                 remove_path(self.top / name)
-        for name, stamp in self._select_stamps(roots).items():
+        stamps = self._select_stamps(roots)
+        for name, stamp in stamps.items():
             if name not in clean:
                 self._restore(name, stamp.mode)
             self._add_watch(name, stamp.mode)  # the try can have replaced a directory by another
+        directories = {name for name, stamp in stamps.items() if stat.S_ISDIR(stamp.mode)}
+        self._restore_times({"", *directories, *map(os.path.dirname, roots or ())})
         if self._watch is not None:
             self._watch.list_written(str(self.top), forgets=True)
+
+    def _restore_times(self, directories: Iterable[str]) -> None:
+        """This comes last, because each new or removed entry changes the time of its directory."""
+        for name in directories:
+            if not name or name in self._stamps:
+                status = os.stat(f"{self.original}/{name}")
+                os.utime(f"{self.top}/{name}", ns=(status.st_atime_ns, status.st_mtime_ns))
 
     def _restore(self, name: str, mode: int) -> None:
         path = f"{self.top}/{name}"
