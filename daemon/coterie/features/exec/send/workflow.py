@@ -16,6 +16,7 @@ from coterie.features.exec.invocation import (
 )
 from coterie.formats.generated_steps import PROJECT_VARIABLE, RUN_MODULE
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
+from coterie.formats.submitter import SUBMITTER_VARIABLE, Submitter
 from coterie.generated.steps import (
     PREPARE_ENGINE,
     SAVE_INTERVAL,
@@ -52,6 +53,8 @@ class WorkflowBuilder:
     crons: Sequence[str]
     project: str = ""
     """Empty if the jobs get no lasting `~/.cache`."""
+    submitter: Submitter | None = None
+    """Unknown in a schedule that was converted from batches."""
 
     def build_single(self, state: str, has_seed: bool) -> str:
         """`state` is relative to the source tree."""
@@ -98,10 +101,13 @@ class WorkflowBuilder:
         return {**step, "id": "step", "env": secrets | step["env"]}
 
     def build_job(self, steps: list[object], *outputs: str) -> Document:
+        env = {PROJECT_VARIABLE: self.project}
+        if self.submitter:
+            env[SUBMITTER_VARIABLE] = self.submitter.encode()
         return {
             "runs-on": ["self-hosted", *map(sanitize_name, self.labels), STATE_LABEL, COMMAND_LABEL, FORMATS_LABEL],
             "timeout-minutes": JOB_MINUTES,
-            "env": {PROJECT_VARIABLE: self.project},
+            "env": env,
             "outputs": {name: "${{ steps.step.outputs." + name + " }}" for name in (*outputs, "problem")},
             "steps": steps,
         }
