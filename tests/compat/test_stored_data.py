@@ -249,11 +249,20 @@ def test_output_and_files_of_a_command_and_a_map_are_preserved(release, open_cot
     assert Path(rows[11]["file"]).read_text() == "121"
 
 
-@pytest.mark.parametrize("release", SIXTH_FORMAT, ids=format_release_id)
+@pytest.mark.parametrize("release", SEVENTH_FORMAT, ids=format_release_id)
 def test_failed_command_repeats_only_its_failed_item(release, open_coterie):
     stored, a, _ = open_coterie(release)
     output = resume_command(stored, a, (stored / "half.id").read_text().strip())
     assert output.splitlines() == [f"{item} try {2 if item == 7 else 1}" for item in range(1, 21)]
+
+
+def test_failed_batches_are_read_and_their_remaining_items_can_be_run(open_coterie):
+    stored, a, _ = open_coterie(Path(__file__).with_name("data-ea651a0.tgz"))
+    run = (stored / "half.id").read_text().strip()
+    a.run_command("exec", "--resume", run).assert_error(2, "--failed rest.txt", "--each rest.txt")
+    result = a.run_command("output", run, "--failed", stored / "rest.txt")
+    assert result.stdout.splitlines() == [f"{item} try 1" for item in range(1, 21) if item != 7]
+    assert run_in(stored / "batch", a, "exec", "--each", stored / "rest.txt", "echo") == "7\n"
 
 
 @pytest.mark.parametrize("release", SIXTH_FORMAT, ids=format_release_id)

@@ -46,7 +46,7 @@ from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.errors import TryLater
 from coterie_protocols.formats.unixfs import compute_file_cid
-from coterie_protocols.names import DISPATCHER_LABEL, PILOT_LABEL
+from coterie_protocols.names import DISPATCHER_LABEL, FORMATS_LABEL, PILOT_LABEL
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run
 from coterie_protocols.stimuli import TaskResult
 from simulation.end import check_final_state
@@ -76,6 +76,7 @@ class Behavior:
     is_archived: bool = False
     adds: tuple[str, ...] = ()
     pause_s: float = 0.0
+    leaves_files: bool = False
 
 
 @dataclass
@@ -144,6 +145,7 @@ class FakeExecutor:
         await trio.sleep(SET_UP_S)
         if self._machine in self._world.broken:
             raise CannotStartItems("the program is missing")
+        return False
 
     async def run_lease(self, progress, reports, *, stops_at_failure):
         await self._work(0.001)
@@ -162,6 +164,10 @@ class FakeExecutor:
                 record = Record(row._replace(exit_code=KILLED_EXIT_CODE, error="skipped"))
             else:
                 record = await self._run_try(row, behavior, directory, give_back_at, progress, reports)
+            if behavior.leaves_files:
+                progress.records += [Record(record.row._replace(error="left", left_advice="--apply"), record.data)]
+                progress.verdicts[attempt.position] = Verdict.FINAL
+                return
             if attempt.is_last or not record.row.error:
                 directory.append(record)
             if lease.step is Step.SEPARATE:
@@ -348,10 +354,10 @@ class ItemSwarm:
             write_plan(archive, self.plan)
         items = Artifact(name_list(DISPATCHER), self.swarm.blob(CLIENT, buffer.getvalue()), buffer.tell())
         pilots = (
-            TaskSpec(f"{PILOTS} ({number})", PILOTS, (), (PILOT_LABEL,), continue_on_error=True)
+            TaskSpec(f"{PILOTS} ({number})", PILOTS, (), (PILOT_LABEL, FORMATS_LABEL), continue_on_error=True)
             for number in range(len(self.workers) + 2)
         )
-        tasks = (TaskSpec(DISPATCHER, DISPATCHER, (), (DISPATCHER_LABEL,)), *pilots)
+        tasks = (TaskSpec(DISPATCHER, DISPATCHER, (), (DISPATCHER_LABEL, FORMATS_LABEL)), *pilots)
         op = replace(independent_submit(self.swarm.blob(CLIENT), 1), tasks=tasks, artifacts=(items,))
         if self.plan.is_at_most_once:
             op = replace(op, guarantee="at-most-once")

@@ -242,6 +242,27 @@ def test_only_the_item_that_kills_its_pilot_fails(tmp_path, batch_size):
     assert [row.position for row, _ in world.results if row.error] == [10]
 
 
+@pytest.mark.parametrize("loses_dispatcher", [False, True])
+@pytest.mark.parametrize("seed", range(2))
+def test_no_item_starts_after_one_has_left_files(tmp_path, seed, loses_dispatcher):
+    """The running items finish, and neither retries nor a limit of failures make the run succeed."""
+    world = ItemSwarm(tmp_path, Plan(total=100, retries=2, failures_max=50), seed=seed)
+    world.behave = lambda position, *_: Behavior(1, leaves_files=True) if position == 3 else Behavior(40)
+
+    async def scene():
+        await wait_until(lambda: any(row.left_advice for row, _ in world.seen))
+        if loses_dispatcher:
+            await world.strike(Crash(world.list_dispatchers()[0].machine, 0, FOREVER_S))
+
+    world.run(scene, settles=False)
+
+    [leaving] = [started for started in world.tries if started.position == 3]
+    assert max(started.started_s for started in world.tries) < leaving.ended_s + BUNCHING_S
+    assert world.status == "failure"
+    assert {row.position for row, _ in world.results} == {each.position for each in world.tries if each.verdict}
+    assert not any(row.is_final for row, _ in world.results)
+
+
 def test_a_machine_that_cannot_set_up_is_named_and_fails_nothing(tmp_path):
     world = ItemSwarm(tmp_path, Plan(total=30))
     world.broken = {"m1"}

@@ -39,7 +39,7 @@ def test_the_generator_does_not_import_its_own_output() -> None:
     assert [name for name in modules if name.startswith("coterie.") and name.endswith(".documents")] == []
 
 
-def test_fields_get_their_json_types_and_defaults_make_keys_optional() -> None:
+def test_fields_get_their_json_types() -> None:
     writer = DocumentWriter()
     assert writer.translate(TreeView) == "TreeDocument"
     assert "".join(writer.sources.values()).splitlines() == [
@@ -49,7 +49,7 @@ def test_fields_get_their_json_types_and_defaults_make_keys_optional() -> None:
         '    state: Literal["new", "old", "dead"]',
         "    leaves: list[LeafDocument]",
         "    sizes: dict[str, float | None]",
-        "    note: NotRequired[str]",
+        "    note: str",
         '    schema: Literal["tree/1"]',
     ]
 

@@ -9,7 +9,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Final
 from zipfile import ZIP_DEFLATED, ZipFile
 
-from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, VERSION, Invocation
+from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, Invocation
 from coterie.features.exec.send.lists.submission import build_workflow
 from coterie.features.exec.send.tree import append_to_source
 from coterie.features.exec.send.workflow import WorkflowBuilder
@@ -28,7 +28,7 @@ def convert_command(document: dict[str, Any], machines: int, source: Path, conve
     job = document["jobs"][STEP + BATCH_SUFFIX]
     secrets = dict(job["steps"][-1]["env"])
     encoded = secrets.pop(INVOCATION_VARIABLE)
-    invocation = Invocation.decode(encoded)._replace(has_basic_placeholders=True, version=VERSION)
+    invocation = Invocation.decode(encoded)._replace(has_basic_placeholders=True)
     labels = job["runs-on"][1:-1]  # the builder adds the first and the last
     division, items = _read_items(source)
     # With resource labels, each batch that could run at once had its own reservation.
