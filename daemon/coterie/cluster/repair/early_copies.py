@@ -6,16 +6,10 @@ finished without its results, and neither failover nor `rerun --failed` would re
 
 from collections.abc import Container
 
-import structlog
-
 from coterie.cluster.repair.exchange import COPIED_TWICE_BYTES_MAX, RepairClient, rank_holders
 from coterie.cluster.repair.local_files import File
-from coterie.node.ports.network import Unreachable
 from coterie_protocols.clock.job_files import Artifact
-from coterie_protocols.encoding import Cid
 from coterie_protocols.names import PeerId
-
-log = structlog.get_logger(__name__)
 
 
 async def copy_artifact(
@@ -24,11 +18,5 @@ async def copy_artifact(
     """Return whether another machine has acknowledged a copy."""
     file = File(artifact.blob, artifact.size_bytes, artifact.created_ms, is_required=True)
     copies_max = 2 if file.size <= COPIED_TWICE_BYTES_MAX and not once else 1
-    copies: list[Cid] = []
-    for member in rank_holders(repair.replica, repair.list_members(), artifact.blob, submitters=submitters):
-        if len(copies) < copies_max:
-            try:
-                await repair.offer(member, [file], True, copies.append)
-            except Unreachable as error:
-                log.debug("cannot copy a result", peer=member, reason=str(error))
-    return bool(copies)
+    members = rank_holders(repair.replica, repair.list_members(), artifact.blob, submitters=submitters)
+    return await repair.copy(file, members, copies_max)

@@ -82,6 +82,18 @@ class RepairClient:
             request = _Request("copy-now" if is_urgent else "copy", files=batch)
             await self._ask_about(member, request, [file.cid for file in batch], on_copy)
 
+    async def copy(self, file: File, members: Iterable[PeerId], copies_max: int = 1) -> bool:
+        """Offer a file to one member after the other, until enough have it. Return whether any has."""
+        copies: list[Cid] = []
+        for member in members:
+            try:
+                await self.offer(member, [file], True, copies.append)
+            except Unreachable as error:
+                log.debug("cannot copy a blob", blob=file.cid, peer=member, reason=str(error))
+            if len(copies) >= copies_max:
+                break
+        return bool(copies)
+
     async def hand_over(self, member: PeerId, is_new: bool) -> HandOverView:
         answer = bytearray()
         await self._ask(member, _Request("hand-over" if is_new else "progress"), answer.extend)

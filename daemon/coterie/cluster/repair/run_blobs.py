@@ -55,15 +55,7 @@ class RunBlobs:
         """Give one other member a copy of a local blob, and return whether one has stored and attached it."""
         known_run = self._get_run(run)
         file = self._describe(blob, known_run)
-        copies: list[Cid] = []
-        for member in self._rank_receivers(file, known_run):
-            try:
-                await self.repairer.client.offer(member, [file], True, copies.append)
-            except Unreachable as error:
-                log.debug("cannot copy a blob of a run", blob=blob, peer=member, reason=str(error))
-            if copies:
-                return True
-        return False
+        return await self.repairer.client.copy(file, self._rank_receivers(file, known_run))
 
     async def find_missing(self, blobs: Sequence[Cid]) -> set[Cid]:
         """Return the blobs that neither this machine nor any member that answers stores."""
