@@ -1,4 +1,4 @@
-"""Benchmark of `coterie exec` beside xargs, GNU parallel, HyperQueue, rsync and release 0.6.0.
+"""Benchmark of `coterie exec` beside xargs, GNU parallel, HyperQueue, rsync and release 0.7.0.
 
 Each case gets new daemons of each release (`exec_machines.py`). The other programs get the same two cores, share a file
 system and have no sandbox. HYPERQUEUE_PYTHON is an interpreter that has the package `hyperqueue`. CPU time is that of
@@ -33,7 +33,7 @@ from bench.installations import ROOT, SOURCE_DIRS, Installation, install_version
 from coterie.actions.runner.spare_preparer import IDLE_S
 from support.real_daemon import make_isolated_env
 
-RELEASE: Final = "0.6.0"
+RELEASE: Final = "0.7.0"
 CURRENT: Final = "this version"
 ROUNDS: Final = 3
 QUICK_SCALE: Final = 0.01
@@ -256,7 +256,6 @@ def measure_transfer(bench: Bench) -> Iterator[Figure]:
     script = "rsync -a in/ ../far/; cp -r ../far ../made; rsync -a ../made/ out/; rm -r ../far ../made"
     rsync_s = bench.measure_peer("rsync", lambda: copy_new_files(partial(bench.run, "sh", "-ec", script)))
     what = f"{count} files of 5 MB, out and back: CPU"
-    yield from compare(what, {CURRENT: times_s[CURRENT]}, RELEASE, times_s.get(RELEASE), 0.5)
     yield from compare(what, times_s, "rsync", rsync_s, None)
 
 
@@ -284,12 +283,14 @@ def measure_uv(bench: Bench) -> Iterator[Figure]:
     (bench.tree / "parse.py").write_text(UV_SCRIPT)
     items = bench.write_list(range(count))
     command = ("uv", "run", "--quiet", "--python", sys.executable, "parse.py")
-    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
-        machines.exec("--each", items, *command)
-        time_s = bench.repeat(lambda: machines.exec("--each", items, *command).cpu_s)
+    times_s = {}
+    for release, machines in bench.start_releases():
+        run = partial(machines.exec, "--each", items, *command)
+        run()
+        times_s[release] = median(run().cpu_s for _ in range(bench.rounds))
     bench.run(*command, "0")
     peer_s = bench.measure_peer("parallel", lambda: bench.run("parallel", "-j2", "-k", "-a", items, *command).cpu_s)
-    yield from compare(f"{count} items with uv run: CPU", {CURRENT: time_s}, "GNU parallel", peer_s, 1.3)
+    yield from compare(f"{count} items with uv run: CPU", times_s, "GNU parallel", peer_s, 1.3)
 
 
 def measure_chunks(bench: Bench) -> Iterator[Figure]:
@@ -305,11 +306,10 @@ def measure_chunks(bench: Bench) -> Iterator[Figure]:
                 )
         return machines.exec("--each-chunk", "big.jsonl", "gzip").wall_s
 
-    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
-        time_s = bench.repeat(partial(compress, machines))
+    times_s = bench.measure_releases(compress)
     peer = ("parallel", "-j2", "-k", "--pipepart", "-a", "big.jsonl", "gzip")
     peer_s = bench.measure_peer("parallel", lambda: bench.run(*peer).wall_s)
-    yield from compare(f"gzip on chunks of {size_mb} MB", {CURRENT: time_s}, "parallel --pipepart", peer_s, 2.5)
+    yield from compare(f"gzip on chunks of {size_mb} MB", times_s, "parallel --pipepart", peer_s, 2.5)
 
 
 def measure_branches(bench: Bench) -> Iterator[Figure]:
@@ -319,11 +319,12 @@ def measure_branches(bench: Bench) -> Iterator[Figure]:
     items = bench.write_list(range(item_count))
     prefixes = (f"round-{number}" for number in itertools.count())
     edit = ("sh", "-c", 'echo "$1" >>000/0000.txt', "sh")
-    with start_machines(bench.installations[CURRENT], bench.tree) as machines:
-        time_s = bench.repeat(lambda: machines.exec("--branch", next(prefixes), "--each", items, *edit).cpu_s)
+    times_s = bench.measure_releases(
+        lambda machines: machines.exec("--branch", next(prefixes), "--each", items, *edit).cpu_s / item_count
+    )
     peer_s = bench.repeat(lambda: bench.run("sh", "-ec", WORKTREES, "sh", next(prefixes), items).cpu_s)
     what = f"a branch of {count:,} files: CPU for each of {item_count} items"
-    yield from compare(what, {CURRENT: time_s / item_count}, "git worktree", peer_s / item_count, 1)
+    yield from compare(what, times_s, "git worktree", peer_s / item_count, 1)
 
 
 def measure_million(bench: Bench) -> Iterator[Figure]:

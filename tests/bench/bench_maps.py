@@ -1,4 +1,4 @@
-"""Benchmark of distributed maps beside Dask with two workers, and release 0.6.0, on the machines of `bench exec`.
+"""Benchmark of distributed maps beside Dask with two workers, and release 0.7.0, on the machines of `bench exec`.
 
 DASK_PYTHON is an interpreter that has the packages `distributed` and `numpy`. CPU time is that of the whole machine,
 which must be idle otherwise. The start of the servers is excluded.
@@ -48,15 +48,9 @@ def measure(run):
     print(flush=True)
 """
 COTERIE: Final = """
-from coterie import Client, task, workflow
+from coterie import Client
 def run(calls, table):
-    client = Client(sys.argv[3])
-    if hasattr(client, "map"):
-        return client.map(calls.call, range(COUNT), table=table)
-    # Release 0.6.0 refuses an argument of more than 4 MiB, so there an earlier task returns the array.
-    make_table = (lambda: None) if table is None else task(calls.make_table)
-    flow = workflow(id="flow")(lambda: task(calls.call).map(range(COUNT), table=make_table()))
-    return client.submit(flow.build(), placement="job").result()
+    return Client(sys.argv[3]).map(calls.call, range(COUNT), table=table)
 measure(run)
 """
 DASK: Final = """
@@ -139,7 +133,6 @@ def measure_import(bench: Bench) -> Iterator[Figure]:
 
 
 def measure_shared(bench: Bench) -> Iterator[Figure]:
-    """Release 0.6.0 decodes the array for each call, so it takes far longer than all other cases."""
     count = bench.count(2000)
     write_programs(bench, table_size=bench.count(50_000_000 // 8))
     yield from compare_with_dask(bench, f"{count:,} calls that share an array", count, "wall_s", 1, has_table=True)
