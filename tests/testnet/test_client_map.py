@@ -153,7 +153,7 @@ def test_results_beyond_the_limit_of_a_step_need_no_memory_and_files_are_paths(p
     """)
 
 
-def test_items_in_different_slots_have_their_own_directories_and_memory_limits(tmp_path) -> None:
+def test_workers_have_their_own_directories_and_memory_limits(tmp_path) -> None:
     cluster = ThreeDaemonCluster(tmp_path, slots=2, job_memory="300MiB")
     try:
         _, stderr = Project(cluster, tmp_path / "project").run("""
@@ -170,8 +170,8 @@ def test_items_in_different_slots_have_their_own_directories_and_memory_limits(t
                 return len(data) // 1024**2
 
             assert [int(file.read_text()) for file in Client().map(write, range(400))] == list(range(400))
-            with pytest.raises(ItemFailed, match="its own path"):
-                list(Client().map(write, range(2000), max_parallel=48))
+            files = Client().map(write, range(400), max_parallel=8)
+            assert [int(file.read_text()) for file in files] == list(range(400))
             large, small = Client().map(hold, [350, 10], return_exceptions=True, timeout=120)
             assert "SIGKILL" in large.error
             assert small == 10
@@ -179,6 +179,151 @@ def test_items_in_different_slots_have_their_own_directories_and_memory_limits(t
     finally:
         cluster.kill()
     assert "the memory limit of 300 MiB (job_memory)" in stderr
+
+
+@pytest.mark.parametrize(
+    ("change", "shown", "kept"),
+    [
+        ("Path(f'page-{number}.txt').write_text('text')", "page-1.txt", "page-1.txt"),
+        ("Path('data/rows').write_text('text')", "data/rows", "data/rows"),
+        ("os.makedirs('a/b'); Path('a/b/c').write_text('text')", "a/b/c", "a/b/c"),
+        ("Path('~/page').expanduser().write_text('text')", "~/page", "_home/page"),
+        ("OPENED.write('text')", "opened.csv", "opened.csv"),
+        ("os.remove('data/rows')", r"data/rows .deleted.", None),
+    ],
+)
+def test_an_item_that_leaves_files_stops_the_map_and_they_are_kept(cluster, project, change, shown, kept) -> None:
+    (project.directory / "data").mkdir()
+    (project.directory / "data" / "rows").write_text("old")
+    script = f"""
+        import json, os, re, time, pytest
+        from pathlib import Path
+        from coterie import Client
+
+        OPENED = open("opened.csv", "w")
+
+        def save(number):
+            if number == 1:
+                {change}
+            time.sleep(600 * (number > 1))
+
+        if __name__ == "__main__":
+            with pytest.raises(Exception, match="item 1 .* do not come back: {shown}") as caught:
+                list(Client().map(save, range(3), max_parallel=1, return_exceptions=True, max_retries=2))
+            hint = caught.value.hint
+            print(re.search("coterie output (.*) --left DIR", hint)[1])
+            discard = json.loads(re.search(r"discard=(.*);", hint)[1])
+            assert list(Client().map(save, [0, 1], discard=discard)) == [None, None]
+    """
+    run, _ = project.run(script, is_script=True)
+    if kept:
+        target = project.directory.with_name("kept")
+        fetched = cluster.founder.run_command("output", run.strip(), "--left", str(target))
+        assert fetched.code == 0, fetched.stderr
+        assert (target / "1" / kept).read_text() == "text"
+
+
+def test_a_map_of_an_earlier_release_keeps_its_left_files_and_succeeds(cluster, project, tmp_path) -> None:
+    _, stderr = project.run("""
+        from coterie.engine.distributed import document, payload
+
+        document.QueueOptions = lambda maps, **_: payload.QueueOptions(maps, has_exact_results=True)
+        assert list(Client().map(lambda name: open(name, "w").write(name), ["a", "bc"])) == [1, 2]
+    """)
+    assert "were kept" in stderr
+    assert cluster.founder.run_command("output", "last", "--left", str(tmp_path / "kept")).code == 0
+    assert sorted(path.relative_to(tmp_path / "kept").parts for path in tmp_path.glob("kept/*/*")) == [
+        ("0", "a"),
+        ("1", "bc"),
+    ]
+
+
+def test_returned_and_temporary_files_and_those_of_imports_and_failures_are_not_left(project) -> None:
+    script = """
+        import os, tempfile
+        from pathlib import Path
+        import pytest
+        from coterie import Client, File, task, workflow
+
+        Path("imported").write_text("text")
+
+        def save(number):
+            Path(tempfile.mkdtemp(), "scratch").touch()
+            Path(".hidden").touch()
+            os.makedirs(f"out/{number}/empty")
+            Path(f"out/{number}/page").write_text(str(number))
+            Path(f"~/{number}").expanduser().touch()
+            if number == 1:
+                Path(f"~/{number}").expanduser().unlink()
+                raise ValueError
+            return File(f"out/{number}"), File(Path.home() / str(number))
+
+        @task(continue_on_error=True)
+        def log(number):
+            Path("app.log").write_text(str(number))
+
+        def submit(**options):
+            flow = workflow(id="flow")(lambda: log.map([1], **options))
+            return Client().submit(flow.build(), placement="job").result()
+
+        if __name__ == "__main__":
+            results = Client().map(save, range(4), continue_on_error=True, max_parallel=1)
+            assert [result and (result[0] / "page").read_text() for result in results] == ["0", None, "2", "3"]
+            with pytest.raises(Exception, match=r"(?s)log.0. stopped the map.*app.log.*discard=.*--left DIR"):
+                submit()
+            assert submit(discard=["*.log"]) == [None]
+    """
+    project.run(script, is_script=True)
+
+
+EDITABLE_BACKEND = """
+import os
+from zipfile import ZipFile
+
+def build_editable(directory, *_, **__):
+    with ZipFile(f"{directory}/own-1-py3-none-any.whl", "w") as wheel:
+        wheel.writestr("own.pth", os.path.abspath("lib"))
+        wheel.writestr("own-1.dist-info/METADATA", "Metadata-Version: 2.1\\nName: own\\nVersion: 1\\n")
+        wheel.writestr("own-1.dist-info/WHEEL", "Wheel-Version: 1.0\\nRoot-Is-Purelib: true\\n")
+        wheel.writestr("own-1.dist-info/RECORD", "")
+    return "own-1-py3-none-any.whl"
+"""
+
+
+@pytest.mark.timeout(WAIT_S_MAX)
+@pytest.mark.needs_sandbox
+@pytest.mark.parametrize("isolation", ["bwrap", "landlock"])
+def test_workers_see_only_their_own_files_also_through_an_editable_install(tmp_path, isolation: str) -> None:
+    cluster = ThreeDaemonCluster(tmp_path, slots=2, isolation=isolation)
+    try:
+        project = Project(cluster, tmp_path / "project")
+        (project.directory / "lib").mkdir()
+        (project.directory / "lib" / "own.py").touch()
+        (project.directory / "backend.py").write_text(EDITABLE_BACKEND)
+        settings = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
+        (project.directory / "pyproject.toml").write_text(settings)
+        peer = cluster.founder.client.status()["peer"]
+        stdout, _ = project.run(f"""
+            from pathlib import Path
+
+            def look(_, is_installed):
+                if is_installed:
+                    import own
+                    assert Path(own.__file__).parents[1] == Path.cwd()
+                Path(f"{{os.getpid()}}.mark").touch()
+                time.sleep(0.2)
+                assert len(list(Path().glob("*.mark"))) == 1
+                return os.getpid()
+
+            options = dict(max_parallel=3, discard="*.mark", runs_on=["{peer}"])
+            for requirements in ([], ["--no-index", "-e ."]):
+                options.update(is_installed=bool(requirements), requirements=requirements)
+                pids = Client().map(look, range(30), **options)
+                print(len(set(pids)) > 1)
+        """)
+    finally:
+        cluster.kill()
+    assert stdout.split() == ["True", str(isolation == "bwrap")]
 
 
 def test_a_worker_decodes_a_large_shared_argument_once(project) -> None:

@@ -18,10 +18,10 @@ from coterie.client.map_submission import SubmittedMap
 from coterie.client.received_values import ValueReceiver
 from coterie.client.run import Run
 from coterie.client.run_results import ResultReader
-from coterie.engine.queue.item_results import parse_failure
+from coterie.engine.queue.item_results import describe_left_files, parse_failure
 from coterie.formats.lines import strip_control_characters
 from coterie.lists.reading import ListReader, OutputReader
-from coterie.lists.records import Record
+from coterie.lists.records import Record, Row
 from coterie_protocols.errors import UserError
 
 
@@ -90,13 +90,22 @@ class MapFollower:
             raise self._explain_end()
 
     def _iter_records(self, reader: ListReader) -> Iterator[Record]:
+        """After an item that has left files, wait for those that are running, so that their files are kept too."""
+        stopper: Row | None = None
         while not reader.has_ended:
             self._progress.show(self._calls, self._map.run)
             records = reader.read(follows=True)
             self._progress.clear()
             for record in records:
-                self._count += 1
-                yield record
+                if stopper is None and record.row.left_advice:
+                    stopper = record.row
+                elif stopper is None:
+                    self._count += 1
+                    yield record
+        if stopper is None and reader.order is not None:  # an earlier item may never have started
+            stopper = next((record.row for record in reader.order.release_all() if record.row.left_advice), None)
+        if stopper is not None:
+            raise describe_left_files(f"item {stopper.position}", stopper, self._map.run)
 
     def _decode(self, record: Record, data: bytes) -> Any:
         row = record.row

@@ -5,7 +5,6 @@ import re
 import subprocess
 from collections.abc import Iterable
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 WATCHED_VARIABLE: Final = "COTERIE_WATCHED_DIRS"
@@ -20,12 +19,11 @@ _PATH: Final = r"""(?<=[\s'"`\u2018])(?:\.\.)?/[^\s'"`\u2019:]+"""
 class OutsideWrites:
     """Create it after the set-up, whose files are not results. It finds nothing unless the job is sandboxed."""
 
-    def __init__(self, more_dirs: Iterable[Path] = ()) -> None:
+    def __init__(self) -> None:
         self._own_dirs = tuple(f"{os.environ.get(name)}/" for name in ("HOME", "RUNNER_TEMP", "GITHUB_WORKSPACE"))
         self._is_sandboxed = WATCHED_VARIABLE in os.environ
         self._names: dict[str, set[str]] = {}
-        directories = [*os.environ[WATCHED_VARIABLE].splitlines(), *map(str, more_dirs)] if self._is_sandboxed else []
-        for directory in directories:
+        for directory in os.environ.get(WATCHED_VARIABLE, "").splitlines():
             with suppress(OSError):  # a try cannot write there either
                 # The time changes when the job adds an entry, and not when the machine adds one below an overlay.
                 os.utime(directory, ns=(0, 0))

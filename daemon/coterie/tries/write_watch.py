@@ -1,8 +1,10 @@
 """Tells which paths of a tree have been written to, so that a try costs no scan of the whole tree. See inotify(7)."""
 
 import os
+import select
 import struct
 import threading
+from collections.abc import Set
 from contextlib import suppress
 from typing import Final
 
@@ -23,6 +25,9 @@ class WriteWatch:
 
     def __init__(self) -> None:
         self._descriptor: int = LIBC.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK)
+        self._poller = select.poll()
+        if self._descriptor >= 0:
+            self._poller.register(self._descriptor, select.POLLIN)
         self._lock = threading.Lock()
         self._directories: dict[int, tuple[str, str]] = {}
         """The tree and the name of each watched directory."""
@@ -50,6 +55,13 @@ class WriteWatch:
             if forgets:
                 self._written[top].clear()
             return written
+
+    def peek(self, *tops: str) -> list[Set[str]]:
+        """Like `list_written` for several trees, but much quicker if nothing has happened."""
+        with self._lock:
+            while self._poller.poll(0):
+                self._record(os.read(self._descriptor, _READ_BYTES))
+            return [{EVERYTHING} if top in self._blind else self._written[top].copy() for top in tops]
 
     def _record(self, events: bytes) -> None:
         start = 0

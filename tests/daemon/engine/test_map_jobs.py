@@ -41,7 +41,7 @@ def run_map(directory: Path, items, outcomes=(), child=CHILD, **options) -> dict
     def iter_results(source, total, notices):
         assert total == len(outcomes)
         for index, outcome in enumerate(outcomes):
-            row = SimpleNamespace(error=outcome if isinstance(outcome, str) else "")
+            row = SimpleNamespace(error=outcome if isinstance(outcome, str) else "", left_advice="")
             yield index, outcome and SimpleNamespace(row=row), outcome
 
     def run(role: str, needs) -> dict[str, str]:

@@ -167,7 +167,7 @@ def work(): return SAME, LOG, LOCK, PATTERN, SESSION, HERE, DATA, CACHE, SCRATCH
         (machine / "tree").mkdir(parents=True)
         (machine / "tree" / "usual.py").write_text(text)
         monkeypatch.setenv("HOME", str(machine / "home"))
-        monkeypatch.setattr("tempfile.tempdir", str(machine / "tmp"))
+        monkeypatch.setattr("tempfile.tempdir", str(machine / ("home/tmp" if spelling == "tree" else "tmp")))
         monkeypatch.syspath_prepend(f"{machine}/{spelling}")
         sys.modules.pop("usual", None)
         return import_module("usual")

@@ -35,7 +35,7 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 from coterie.cli.workflow.secret_options import SecretsAndVariables, prompt_secret, warn_unset_secrets
 from coterie.client.calls.client import Client, ValueKind
 from coterie.client.calls.connection import quote_segment
-from coterie.client.stored_values import filter_by_repository as filter_by_repository
+from coterie.client.stored_values import filter_by_repository
 from coterie.formats.documents import ValueDocument, ValuesDocument
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError

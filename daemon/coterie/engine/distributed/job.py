@@ -151,6 +151,10 @@ class JobAssignment:
     """The job's part in a distributed map, if any."""
 
     @property
+    def own_step(self) -> StepSpec:
+        return next(step for step in self.spec.steps if step.id == self.step)
+
+    @property
     def archives(self) -> Archives:
         return open_job_archives(self.temporary)
 

@@ -9,8 +9,8 @@ from coterie.engine.distributed.job_engine import run_step
 from coterie.engine.executor.attempt_tracker import describe_failed_items, describe_oversized_results
 from coterie.engine.functions.archives import RunnerList, create_artifact
 from coterie.engine.functions.stored_values import ValueStore
-from coterie.engine.model import Json, StepSpec
-from coterie.engine.queue.item_results import UNFINISHED, iter_results
+from coterie.engine.model import Json
+from coterie.engine.queue.item_results import UNFINISHED, describe_left_files, iter_results
 from coterie.engine.queue.listing import build_plan, count_lanes, get_child, write_documents
 from coterie.engine.settings import EngineSettings
 from coterie.engine.steps.executor import Expand, Services, StepCall
@@ -41,10 +41,6 @@ class FixedExpander(MapExecutor):
         return Expand(self._items) if call.context.index is None else await super().execute(call)
 
 
-def _find_step(work: JobAssignment) -> StepSpec:
-    return next(step for step in work.spec.steps if step.id == work.step)
-
-
 async def list_items(work: JobAssignment) -> StepReport:
     """Evaluate the items of the map, and store them as the list of its dispatcher."""
     queue = work.queue
@@ -53,7 +49,7 @@ async def list_items(work: JobAssignment) -> StepReport:
     if listing.state != "completed":
         return listing
     items, max_parallel = json.loads(listing.value or listing.result)
-    child = get_child(_find_step(work))
+    child = get_child(work.own_step)
     plan = build_plan(child, len(items), max_parallel, queue.maps[work.step], is_at_most_once=queue.is_at_most_once)
     with create_artifact(name_list(work.dispatcher)) as archive:
         pack_starts = write_documents(archive, items, ValueStore(work.step, create_artifact))
@@ -78,7 +74,7 @@ def gather_results(work: JobAssignment) -> StepReport:
 
 def _combine(work: JobAssignment, total: int, notices: list[str]) -> StepReport:
     """Return the map's outcome, and add the list's warnings to `notices`."""
-    is_tolerated = get_child(_find_step(work)).tolerated
+    is_tolerated = get_child(work.own_step).tolerated
     results: list[bytes] = []
     errors: dict[str, str] = {}
     bytes_max = EngineSettings().result_bytes_max
@@ -86,6 +82,9 @@ def _combine(work: JobAssignment, total: int, notices: list[str]) -> StepReport:
     for index, record, data in iter_results(RunnerList(work.dispatcher), total, notices):
         if record is None:
             errors[f"{work.step}[{index}]"] = UNFINISHED
+        elif record.row.left_advice:  # no tolerance covers it, and it is why other items are unfinished
+            error = describe_left_files(f"{work.step}[{index}]", record.row, work.run)
+            return StepReport("failed", error=error.describe())
         elif not record.row.error:
             results.append(data)
             size += len(data) + 1

@@ -29,6 +29,12 @@ def activate(env: Mapping[str, str]) -> tuple[Path, dict[str, str]]:
     return directory / "bin" / "python", {**env, **variables}
 
 
+def has_editable(home: Path) -> bool:
+    """Return whether a package of the environment, if there is one, refers to the path of its sources. See PEP 610."""
+    origins = find_site_packages(home / ENVIRONMENT_DIR).glob("*.dist-info/direct_url.json")
+    return any(json.loads(path.read_bytes()).get("dir_info", {}).get("editable") for path in origins)
+
+
 def main() -> int:
     # `read_payload` would import the engine, which takes longer than the rest of this step.
     event = json.loads(Path(os.environ["GITHUB_EVENT_PATH"]).read_bytes())

@@ -83,6 +83,12 @@ class ExecutionHost:
         host._resources = self._resources
         return host
 
+    def with_resources(self, resources: Resources) -> "ExecutionHost":
+        """Return a host for the same engine that has its own workers. It must not outlive this host."""
+        host = self.share_resources(self.core, self.submissions)
+        host._resources = resources
+        return host
+
     def is_wait_only(self, step_type: str) -> bool:
         """Return whether steps of this type only wait, and so need no slot."""
         return self.get_executor(step_type).waits

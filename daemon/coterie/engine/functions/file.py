@@ -21,6 +21,8 @@ INDEX_PLACEHOLDER: Final = "{index}"
 """In that variable, it stands for the index of the item, if each has its own directory."""
 REFERENCE_KEY: Final = "$coterie:file"
 CHECKED_PATHS_MAX: Final = 4096
+_RETURNED_PATHS: Final = ".returned"
+"""The file in an item's outbox that says where its files came from. Each path ends with NUL."""
 
 
 class Reference(NamedTuple):
@@ -94,13 +96,16 @@ def _require_own_path(context: ExecutionContext, path: Path) -> None:
 
 
 def _require_own_path_in_pilot(path: Path) -> None:
-    """One worker's items run in turn, but another worker could change the file before it is copied.
+    """One worker's items run in turn, but another worker could change a shared file before it is copied.
+
+    Workers' own trees can have the same path, but are then different devices.
 
     The link that claims a path leads to its worker in /proc, so it is broken once that has ended.
     """
     import hashlib
 
-    claim = _locate_outbox().with_name(f".path-{hashlib.sha256(os.fsencode(path)).hexdigest()}")
+    device = next(parent.stat().st_dev for parent in path.parents if parent.exists()) if path.parents else 0
+    claim = _locate_outbox().with_name(f".path-{device}-{hashlib.sha256(os.fsencode(path)).hexdigest()}")
     worker = Path(f"/proc/{os.getpid()}")
     claim.parent.mkdir(exist_ok=True)
     if claim.is_symlink() and not claim.exists():
@@ -159,7 +164,21 @@ def _copy_to_outbox(path: Path) -> Reference:
         shutil.copytree(path, target, copy_function=copy)
     else:
         copy(str(path), str(target))
+    if INDEX_PLACEHOLDER in os.environ[OUTBOX_VARIABLE]:
+        link = os.path.join(os.path.realpath(path.parent), path.name)
+        with (outbox / _RETURNED_PATHS).open("ab") as file:
+            file.write(os.fsencode(f"{link}\0{os.path.realpath(path)}\0"))
     return Reference(outbox.name, member)
+
+
+def take_returned_paths(outbox: Path) -> set[str]:
+    """Return the real paths of the files in an item's outbox, which afterward has only those files."""
+    record = outbox / _RETURNED_PATHS
+    if not record.exists():
+        return set()
+    paths = os.fsdecode(record.read_bytes()).split("\0")[:-1]
+    record.unlink()
+    return set(paths)
 
 
 def _extract_in_job(artifact: str, member: str) -> Path:

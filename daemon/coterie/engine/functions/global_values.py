@@ -144,7 +144,8 @@ class _Project:
         if text.startswith("/") and "\0" not in text and f"{os.path.realpath(text)}/".startswith(f"{tree}/"):
             replaced = os.path.realpath(text)  # `__file__` has the path as it was typed
         replaced = replaced.replace(tree, ".")
-        for directory, name in ((os.path.expanduser("~"), "~"), (tempfile.gettempdir(), "$TMPDIR")):
+        names = {os.path.expanduser("~"): "~", tempfile.gettempdir(): "$TMPDIR"}
+        for directory, name in sorted(names.items(), reverse=True):  # either can be inside the other
             if f"{replaced}/".startswith(f"{directory}/"):
                 replaced = name + replaced.removeprefix(directory)
         self.has_replaced_path |= replaced != text

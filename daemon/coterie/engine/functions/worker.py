@@ -4,14 +4,18 @@
 File descriptor 3 is its socket to the engine. stdout and stderr are pipes that the engine reads.
 """
 
+import gc
+import io
 import logging  # noqa: TID251 - sets the level for the user's functions
 import os
 import signal
 import socket
+import stat
 import sys
 import threading
+import weakref
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from contextvars import copy_context
 from inspect import isawaitable, iscoroutinefunction
 from pathlib import Path
@@ -150,6 +154,8 @@ class _Calls:
         self._trio_runner: TrioRunner | None = None
         """It lasts only while the same function is called, because another one may call `trio.run`."""
         self._function_name = ""
+        self._open_files: list[weakref.ref[io.IOBase]] = []
+        """Those that the import has opened. They are flushed after each call, so that its changes can be found."""
 
     def close(self) -> None:
         self._close_trio_runner()
@@ -195,6 +201,7 @@ class _Calls:
             self._callee = Callee(self._callee_message)
             self._callee_message = {}
         if "context" not in call:
+            self._open_files = _find_written_files()
             return None
         channel = self._channel
         context = ExecutionContext(
@@ -203,7 +210,12 @@ class _Calls:
         args, kwargs = self._callee.bind(context.item if context.index is not None else NO_ITEM)
         token = CONTEXT.set(context)
         try:
-            return self._call(self._callee.function, args, kwargs)
+            value = self._call(self._callee.function, args, kwargs)
+            for reference in self._open_files:
+                with suppress(ValueError):  # it has been closed or detached
+                    if file := reference():
+                        file.flush()
+            return value
         finally:
             CONTEXT.reset(token)
 
@@ -224,6 +236,16 @@ class _Calls:
 
             self._runner = asyncio.Runner()
         return self._runner.run(_await_result(value), context=copy_context())
+
+
+def _find_written_files() -> list[weakref.ref[io.IOBase]]:
+    files: list[weakref.ref[io.IOBase]] = []
+    for value in gc.get_objects():
+        if type(value) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom):
+            with suppress(ValueError, OSError):  # it is closed, or has no descriptor
+                if value.writable() and stat.S_ISREG(os.fstat(value.fileno()).st_mode):
+                    files.append(weakref.ref(value))
+    return files
 
 
 def _decode_context_fields(fields: dict[str, Any]) -> dict[str, Any]:

@@ -119,9 +119,6 @@ class FunctionWorkerPool:
         """The number of idle workers."""
         return len(self._idle)
 
-    def has_idle(self, source_dir: Path) -> bool:
-        return any(key[1] == os.fspath(source_dir) for _, key, _ in self._idle)
-
     async def call(self, spawner: Spawner, call: WorkerCall, log: Callable[[str], None]) -> Json:
         """Call a function in a worker and return its result as JSON. Each line of output goes to `log`.
 

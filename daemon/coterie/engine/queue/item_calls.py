@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import cast
@@ -18,7 +18,6 @@ from coterie.engine.executor.state import AttemptFailed, AttemptReturned, Execut
 from coterie.engine.failures import Failure, StepFailed
 from coterie.engine.functions.file import INDEX_PLACEHOLDER
 from coterie.engine.functions.objects import STORED, read_stored
-from coterie.engine.functions.worker_pool import FunctionWorkerPool
 from coterie.engine.model import Json, StepSpec
 from coterie.engine.queue.earlier_errors import decode_errors, encode_error
 from coterie.engine.queue.nested_maps import run_nested_map
@@ -70,7 +69,8 @@ class ItemCalls:
         self._host = host
         self._live = live
         self._work = work
-        self._outside = OutsideWrites(workspaces.copy_parents)
+        self._outbox = str(work.outbox)
+        self._outside = OutsideWrites()
         self._first = len(live.spec.steps)
         self._items: list[Json] = [None] * ITEMS_MAX
         """Only those that are running are set."""
@@ -87,11 +87,12 @@ class ItemCalls:
 
     async def ensure_worker(self) -> bool:
         """Load the function in a new worker unless one is idle, and return whether that was so. Raise StepFailed."""
-        pool = await self._host.resources.get(FunctionWorkerPool)
-        if not self._can_load or pool.has_idle(self.workspaces.source_dir(self._live.record)):
+        workspace = self.workspaces.current
+        if not self._can_load or workspace.pool.idle:
             return False
-        executor = cast("ProcessExecutor", self._host.get_executor("process"))
-        await executor.load(self._host.build_first_call(self._live, self._first))
+        executor = cast("ProcessExecutor", workspace.host.get_executor("process"))
+        await executor.load(workspace.host.build_first_call(self._live, self._first))
+        await workspace.run(workspace.writes.reset)
         return True
 
     @asynccontextmanager
@@ -101,7 +102,7 @@ class ItemCalls:
             await self._ends[index].wait()
         self._ends[index] = anyio.Event()
         try:
-            yield Path(str(self._work.outbox).replace(INDEX_PLACEHOLDER, str(index)))
+            yield Path(self._outbox.replace(INDEX_PLACEHOLDER, str(index)))
         finally:
             self._items[index] = None
             self._ends.pop(index).set()
@@ -123,7 +124,7 @@ class ItemCalls:
     async def _run_item(self, attempt: ItemTry, item: Json) -> bytes | FailedTry:
         try:
             if self._is_nested:
-                return await run_nested_map(self._work, self._host, attempt.position, item)
+                return await run_nested_map(self._work, self.workspaces.current.host, attempt.position, item)
             return await self._run_attempt(attempt)
         except StepFailed as error:  # from its condition, its result or its inner items, so a retry would not help
             return FailedTry(self._host.core.classify(error))
@@ -134,13 +135,17 @@ class ItemCalls:
         step = live.steps.spec(position)
         if step.if_ and not self._host.evaluate_condition(live, position, step.if_):
             return b"null"
+        workspace = self.workspaces.current
+        if not workspace.pool.idle:
+            with suppress(StepFailed):  # the attempt imports the function again, and fails as its policy says
+                await self.ensure_worker()
         now_ms = live.clock.now_ms()
         running = RunningStep(position, step, attempt.number, attempt.number - 1, now_ms, now_ms)
         running.foreign_errors = list(decode_errors(step.id, attempt.errors))
         live.running[position] = running
         live.first_attempt_ms[position] = now_ms - round(MS * attempt.spent_s)
         try:
-            result = await self._host.run_attempt(live, running)
+            result = await workspace.host.run_attempt(live, running)
         finally:
             del live.running[position], live.first_attempt_ms[position]
         if isinstance(result, AttemptFailed):

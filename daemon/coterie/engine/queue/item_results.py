@@ -7,8 +7,10 @@ from itertools import chain
 from tempfile import TemporaryFile
 from typing import Any, Final
 
+from coterie.formats.lines import strip_control_characters
 from coterie.lists.reading import ListReader, ListSource, OutputReader
-from coterie.lists.records import Record
+from coterie.lists.records import Record, Row
+from coterie_protocols.errors import UserError
 
 UNFINISHED: Final = "it has not finished"
 
@@ -29,3 +31,10 @@ def parse_failure(data: bytes) -> dict[str, Any]:
     """Return an empty object for an item that has ended all processes of its pilot."""
     failure = json.loads(data or b"{}")
     return failure if isinstance(failure, dict) else {}
+
+
+def describe_left_files(item: str, row: Row, run: str) -> UserError:
+    return UserError(
+        strip_control_characters(f"{item} stopped the map: {row.error}"),
+        strip_control_characters(f"{row.left_advice}; to fetch what was kept, run: coterie output {run} --left DIR"),
+    )

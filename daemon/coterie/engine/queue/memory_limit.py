@@ -10,7 +10,7 @@ from coterie.lists.executor.memory_watch import POLL_INTERVAL_S, MemoryWatch
 
 
 class MemoryLimit:
-    """The engine's supervisor is a child of this process, and starts each worker and command as a session."""
+    """The supervisor of each workspace is a child of this process, and starts each worker and command as a session."""
 
     def __init__(self, limit: int) -> None:
         self._watch = MemoryWatch(limit)

@@ -22,7 +22,7 @@ async def run_nested_map(work: JobAssignment, pilot: ExecutionHost, index: int, 
     """Return the JSON of an outer item's result. Raise StepFailed once the inner items have had all their retries.
 
     Each item needs its own engine, because all executions have the run's ID, with which idempotency keys begin.
-    The engines share the workers, directories and output of the `pilot`.
+    The engines share the workers, directories and output of the `pilot`, which is the host of the lease's workspace.
     """
     lanes = int(work.needs[work.step + ITEMS_SUFFIX].outputs[LANES_OUTPUT])
 

@@ -42,11 +42,14 @@ class Resources:
         self._open: dict[type[Any], Any] = {}
         self.settings = settings
 
+    def create(self, kind: type[R]) -> R:
+        return kind(self.settings)
+
     async def get(self, kind: type[R]) -> R:
         """Return the shared instance of `kind`, starting it on first use."""
         async with self._lock:
             if kind not in self._open:
-                resource = kind(self.settings)
+                resource = self.create(kind)
                 await self._tasks.start(resource.run, name=kind.__name__)
                 self._open[kind] = resource
             opened: R = self._open[kind]

@@ -142,10 +142,20 @@ class Session:
         return self._read_found(self._find(target), is_named=target is not None, follow=follow)
 
     def fetch_left(self, target: str | None, directory: Path) -> int:
+        """Maps keep such files too, so the target can be any run."""
+        from coterie.cli.runs.targets import find_run_with, get_target_id
         from coterie.features.exec.receive.left_files import fetch_left_files
 
-        run = wait_until_stopped(self.client, self.client.run(self._find(target)["run"]))
-        _require_finished(run)
+        if target is None:
+            run_id = self._find_newest()["run"]
+        elif named := self._find_named(target):
+            run_id = named["run"]
+        else:
+            run_id = get_target_id(find_run_with(self.client, target)[1])
+        run = wait_until_stopped(self.client, self.client.run(run_id))
+        dispatchers = [job for job in run["jobs"] if job.get("is_dispatcher")]
+        if not dispatchers or not all(job["ended_at"] for job in dispatchers):  # a map raises before its pilots end
+            _require_finished(run)
         return fetch_left_files(self.client, run, directory, self.scratch, force=self.delivery.force)
 
     def read_since(self, name: str, since_s: float, *, follow: bool) -> int:

@@ -6,6 +6,7 @@ killed, the processes are found through their environment; see `coterie.sandbox.
 
 import os
 import select
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -160,10 +161,15 @@ class Spawner:
     """An engine Resource that runs concurrent commands under one supervisor.
 
     If a command kills the supervisor, all running commands fail with SupervisorLost, and a new supervisor is started
-    for later ones.
+    for later ones. Commands inherit the namespaces of the thread in which `start` starts it.
     """
 
-    def __init__(self, settings: SpawnerSettings) -> None:
+    def __init__(
+        self,
+        settings: SpawnerSettings,
+        start: Callable[[str, str, int], tuple[int, SupervisorSocket]] | None = None,
+    ) -> None:
+        self._start_interpreter = start or start_interpreter
         self._grace_s = settings.grace_s
         self._niceness = settings.niceness
         self._has_work_dir = settings.work_dir is not None
@@ -179,7 +185,7 @@ class Spawner:
             await self._supervise(new_spawner_id(self._prefix), task_status)
 
     async def _supervise(self, name: str, task_status: TaskStatus[None]) -> None:
-        pid, control = start_interpreter("supervisor", name, self._niceness)
+        pid, control = self._start_interpreter("supervisor", name, self._niceness)
         is_first = self._dispatcher is None
         self._dispatcher = Dispatcher(control, self._grace_s)
         self._ready.set()

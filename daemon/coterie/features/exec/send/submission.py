@@ -323,8 +323,8 @@ def _read_secrets(client: Client, options: Options) -> tuple[list[str], dict[str
     """Return the names of the variables, and the request's fields. A secret that is stored needs no value."""
     if not options.secret and not options.secret_file:
         return [], {}
-    from coterie.cli.cluster.secrets import filter_by_repository
     from coterie.cli.workflow.secret_options import read_dotenv, read_value_options
+    from coterie.client.stored_values import filter_by_repository
     from coterie.source.git.repository_names import find_repository_names
 
     repositories = find_repository_names(Path.cwd())

@@ -319,6 +319,7 @@ class Pilot:
             progress.is_cut_short = True
             self._leave(error)
         except TryStrayed as error:
+            progress.is_cut_short = True
             self._services.separations.put(self._assignment.run.id, error.separation)
             self._leave(TryLater("its items have to be kept apart in another way"))
         except ExecutorKilled as error:
