@@ -211,6 +211,7 @@ class NearbyCopy:
     async def _is_source_faster(self, neighbor: _Neighbor, size_bytes: int, latency_s: float) -> bool:
         for divisor in PROBE_DIVISORS:
             probe_s = await time_probe(self._network, self._upstream.source, self._cid, size_bytes // divisor)
+            latency_s = min(latency_s, probe_s)  # its own measurement can have waited behind another member's probe
             remaining_s = neighbor.estimate_remaining_s()
             if divisor * probe_s < remaining_s:
                 return True
