@@ -260,6 +260,7 @@ def test_failed_batches_are_read_and_their_remaining_items_can_be_run(open_coter
     stored, a, _ = open_coterie(Path(__file__).with_name("data-ea651a0.tgz"))
     run = (stored / "half.id").read_text().strip()
     a.run_command("exec", "--resume", run).assert_error(2, "--failed rest.txt", "--each rest.txt")
+    a.run_command("rerun", run).assert_error(2, "has batches")
     result = a.run_command("output", run, "--failed", stored / "rest.txt")
     assert result.stdout.splitlines() == [f"{item} try 1" for item in range(1, 21) if item != 7]
     assert run_in(stored / "batch", a, "exec", "--each", stored / "rest.txt", "echo") == "7\n"

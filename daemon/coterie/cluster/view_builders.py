@@ -24,8 +24,8 @@ from coterie.cluster.job_view_cache import JOBS_MIN, JobViewCache
 from coterie.cluster.members.views import CapacityView, GpuView, MemberView
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
-from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.job_names import name_tasks
+from coterie.cluster.runs.rerun_refusals import find_rerun_refusal
 from coterie.cluster.runs.reuse import describe_reuse
 from coterie.cluster.status_views import ClockView
 from coterie.cluster.views import RUN_CHARS_SHOWN, AttemptView, JobStatus, JobView, PersonView, RunView

@@ -100,7 +100,7 @@ def _is_merged(run: Run, blobs: Blobs) -> bool:
     return isinstance(pull_request, dict) and pull_request.get("merged") is True
 
 
-def find_rerun_refusal(run: Run, replica: ReplicaQueries, blobs: Blobs | None) -> UserError | None:
+def find_fork_refusal(run: Run, replica: ReplicaQueries, blobs: Blobs | None) -> UserError | None:
     """Return the error for a rerun that would undo the decision about a fork's commit. See `find_rejection`."""
     if is_fork_request(replica.runs.get_original(run)):
         message = f"run {run.id} is the request to approve a fork's commit, which is decided once and cannot be rerun"

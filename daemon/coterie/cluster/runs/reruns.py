@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 from coterie.actions.runner.jobs.contexts import build_needs_context
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_requester
-from coterie.cluster.runs.fork_requests import find_rerun_refusal
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.lineage import has_foreign_files, has_same_files
 from coterie.cluster.runs.rerun_approvals import renew_approvers
+from coterie.cluster.runs.rerun_refusals import find_rerun_refusal
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs

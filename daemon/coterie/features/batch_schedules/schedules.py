@@ -114,8 +114,8 @@ class BatchSchedules:
             else:
                 names.append(name)
         if names and starters:
-            problem = f"{format_truncated_list(names)} can still start as batches on machines of 0.7.0: {starters}"
-            yield CheckView("schedules", "warn", problem, "upgrade them: coterie peer upgrade")
+            problem = f"{format_truncated_list(names)} can still start as batches on machines before 0.8.0: {starters}"
+            yield CheckView("schedules", "warn", problem, "upgrade them: coterie peer upgrade HOST")
 
     def _iter_stored(self) -> Iterator[tuple[str, RegisteredWorkflow, dict[str, Any]]]:
         for name, registration in self.node.coterie.registrations.items():

@@ -132,7 +132,6 @@ class Session:
         self._require_same_record(found)
         has_tolerated = run["status"] == "success" and run["kind"] == "list" and run["maps"][0]["failed"]
         if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
-            _refuse_batches(run)
             wait_until_stopped(self.client, run)
             run = self.client.rerun(run["run"], {"failed": True, "job": STEP if run["kind"] == "list" else None})
         return replace(self, delivery=self._recall_delivery(found))._finish(run)
@@ -323,15 +322,6 @@ def _hold_project(target: "ChangeTarget | None") -> AbstractContextManager[None]
 
 def _has_finished(run: "RunDocument") -> bool:
     return run["status"] in RUN_FINISHED and not is_stopping(run)
-
-
-def _refuse_batches(run: "RunDocument") -> None:
-    if run["kind"] == "batches":
-        raise UserError(
-            "this list ran in batches, which can be read but not continued",
-            f"get its output and its remaining items: {format_output(run['run'])} --failed rest.txt; "
-            "then repeat its command with --each rest.txt",
-        )
 
 
 def _require_finished(run: "RunDocument") -> None:

@@ -85,7 +85,7 @@ class JoinChecker:
         if join.version < MEMBER_VERSION_MIN:
             return (
                 f"its release of Coterie is too old; install {name_release(MEMBER_VERSION_MIN)} or later, "
-                "and then repeat `coterie join`"
+                "and then join with a new token"
             )
         if now_ms > certificate.expires_ms:
             times = (

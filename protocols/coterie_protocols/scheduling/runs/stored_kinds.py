@@ -3,7 +3,7 @@
 from typing import get_args
 
 from coterie_protocols.clock.ops import RunFacts, Submit
-from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, DISPATCHER_LABEL, ITEMS_SUFFIX
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, DISPATCHER_LABEL, ITEMS_SUFFIX, STATE_LABEL
 from coterie_protocols.run_kinds import RunKind
 
 _KINDS: dict[str, RunKind] = {kind: kind for kind in get_args(RunKind)}
@@ -31,3 +31,11 @@ def read_run_kind(op: Submit) -> RunKind:
     step = dispatchers[0].removesuffix(DISPATCH_SUFFIX)
     own_keys = {step + suffix for suffix in ("", ITEMS_SUFFIX, DISPATCH_SUFFIX, BATCH_SUFFIX)}
     return "map" if keys <= own_keys else "workflow_with_maps"
+
+
+def has_batches(op: Submit) -> bool:
+    """Return whether a release before 0.8.0 has divided a list or a map of the run into batches."""
+    if any(DISPATCHER_LABEL in task.labels for task in op.tasks):
+        return False
+    keys = {task.job for task in op.tasks if STATE_LABEL in task.labels}
+    return any(key.endswith(ITEMS_SUFFIX) and key.removesuffix(ITEMS_SUFFIX) + BATCH_SUFFIX in keys for key in keys)

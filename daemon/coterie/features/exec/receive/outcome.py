@@ -124,7 +124,10 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
     if run["status"] == "cancelled" and run["kind"] == "command" and SINGLE_ARTIFACT not in artifacts:
         print_message("the command has stored no output; a retry also delivers any that was saved with its --state")
     _report_failures(run, failures)
-    print_message(f"to retry: {options.format_retry(run['run'])}")
+    if run["kind"] == "batches":
+        print_message("to retry: list the remaining items with --failed FILE, and repeat the command for those")
+    else:
+        print_message(f"to retry: {options.format_retry(run['run'])}")
     return 1
 
 
