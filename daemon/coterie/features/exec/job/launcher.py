@@ -258,6 +258,8 @@ def _report_start_failure(program: str, error: OSError, errors: ErrorLines) -> E
     problem = f"cannot run {program}: {error.strerror}"
     if " " in program:
         problem += "; do not quote the whole command, or pass it to `sh -c`"
+    elif isinstance(error, FileNotFoundError) and "/" not in program:
+        problem += "; install it with --requirements or --setup, because virtual environments do not travel"
     errors.write_message(problem)
     code = NOT_FOUND if isinstance(error, FileNotFoundError) else CANNOT_EXECUTE
     return Exit(code, problem, is_machines_fault=error.errno in (errno.ENOENT, errno.EACCES, errno.ENOEXEC))
