@@ -201,7 +201,7 @@ def test_ignored_files_fail_nothing_beside_an_output_directory(user) -> None:
     _, stderr = run_list(user, "--output out", script)
     assert re.search(r"kept, but not delivered: \w\.log", stderr)
     assert fetch_left(user, stderr) == {f"{number}/{item}.log": f"{item}\n" for number, item in enumerate("abcd", 1)}
-    assert "add --apply" not in run_list(user, "", script, code=LEFT)[1]
+    assert "add --apply --include '*.log'" in run_list(user, "", script, code=LEFT)[1]
     run_list(user, "--apply", script, code=LEFT)
 
 

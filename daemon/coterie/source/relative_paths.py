@@ -21,3 +21,7 @@ def list_parents(names: Iterable[str]) -> set[str]:
             parents.add(parent)
             parent = parent.rpartition("/")[0]
     return parents
+
+
+def is_placeholder(name: str) -> bool:
+    return PurePath(name).name in (".gitkeep", ".keep", ".gitignore")

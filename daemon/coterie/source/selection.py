@@ -96,7 +96,7 @@ class Selection:
         path = os.path.relpath(self.root / name)
         return f"./{path}" if path.startswith("-") else path
 
-    def match_files(self, option: str, patterns: Iterable[str]) -> list[str]:
+    def match_files(self, option: str, patterns: Iterable[str], optional: Collection[str] = ()) -> list[str]:
         """Return the names of the files that match, or that are in a directory which a pattern names literally."""
         names: list[str] = []
         for pattern in patterns:
@@ -110,7 +110,7 @@ class Selection:
                 )
             paths = self.list_files(pattern) if os.path.exists(pattern) else self._select(matches)
             found = [name for name in paths if not is_within(name, self.omitted)]
-            if not found:
+            if not found and pattern not in optional:
                 hint = "check the pattern; files in --output and --state directories do not count"
                 raise UserError(f"{option} {pattern!r} matches no file", hint)
             if os.path.isfile(pattern):
@@ -127,8 +127,11 @@ class Selection:
     def _select(self, paths: Iterable[str]) -> list[str]:
         return sorted(name for name in map(self.to_name, filter(os.path.isfile, paths)) if not self._is_private(name))
 
-    def match_included(self, patterns: Sequence[str]) -> list[str]:
-        """Refuse a file of secrets that is named exactly. One that a pattern matches is left out when packing."""
+    def match_included(self, patterns: Sequence[str], optional: Collection[str] = ()) -> list[str]:
+        """Refuse a file of secrets that is named exactly. One that a pattern matches is left out when packing.
+
+        The `optional` patterns need not match.
+        """
         for path in filter(os.path.isfile, patterns):
             if os.path.basename(path) in DEFAULT_VALUE_FILES and not CommittedFiles().contains(Path(path).absolute()):
                 raise UserError(
@@ -138,7 +141,7 @@ class Selection:
         directories = list(filter(os.path.isdir, patterns))
         self.included_directories += map(self.to_name, directories)
         empty = [path for path in directories if not os.listdir(path)]
-        return self.match_files("--include", (pattern for pattern in patterns if pattern not in empty))
+        return self.match_files("--include", (pattern for pattern in patterns if pattern not in empty), optional)
 
     def select(self, sources: Iterable[str], added: Collection[str], removed: Collection[str] = ()) -> set[str]:
         """Return the names to pack. The `removed` files travel separately, unless they are `added` too."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from coterie.source.attributes import Attributes
+from coterie.source.caches import is_cache
 from coterie.source.data_directories import DataDirectories
 from coterie.source.extraction import stays_inside
 from coterie.source.git.committed_files import CommittedFiles
@@ -226,12 +227,15 @@ def list_tracked_files(root: Path, names: Collection[str]) -> set[str]:
 
 
 def _list_all_files(root: Path, is_source: bool = False) -> Iterator[str]:
-    """If the directory `is_source`, leave out virtual environments, and let git list the clones in it."""
+    """If the directory `is_source`, leave out caches and virtual environments, and let git list the clones in it."""
     unlisted_dirs: list[str] = []  # yielded in place of their content
     for directory, subdirectories, files in os.walk(
         root, onerror=lambda error: unlisted_dirs.append(str(error.filename))
     ):
         subdirectories[:] = [name for name in subdirectories if name != ".git"]
+        if is_source and directory != str(root) and is_cache(directory):
+            subdirectories.clear()
+            continue
         if is_source and directory != str(root) and _VENV_MARKER in files:
             unlisted_dirs.append(directory)
             subdirectories.clear()

@@ -29,6 +29,8 @@ class Rules(NamedTuple):
     covered: Collection[str] = ()
     """The directories of the tree that come back, or are saved, in another way."""
     discard: Sequence[str] = ()
+    included: Sequence[str] = ()
+    """Patterns, relative to the tree, for the ignored files that belong to a change."""
     tolerates_ignored: bool = False
     """Whether new files that Git ignores fail nothing."""
     is_strict: bool = True
@@ -165,6 +167,13 @@ class LeftFileFinder:
 
     def is_discarded(self, top: Path, name: str) -> bool:
         return self._is_discarded(self._show(name), top / name)
+
+    @cached_property
+    def _included(self) -> "GitIgnoreSpec":
+        return _parse_patterns("*" if pattern == "." else f"/{pattern}" for pattern in self._rules.included)
+
+    def is_included(self, name: str) -> bool:
+        return bool(self._rules.included) and self._included.match_file(name)
 
 
 def _parse_patterns(lines: Iterable[str]) -> "GitIgnoreSpec":

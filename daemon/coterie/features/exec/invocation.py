@@ -72,6 +72,9 @@ class Invocation(NamedTuple):
     discard: Sequence[str] = ()
     may_apply: bool = False
     """Whether `--apply` could be added to the other options."""
+    is_applied: bool = False
+    included: Sequence[str] = ()
+    """With `--apply`, patterns relative to the source tree for the new files that return even if Git ignores them."""
     has_unsent_input: bool = False
     """Whether the caller had standard input, which the command would miss if it read its own."""
     version: int = VERSION

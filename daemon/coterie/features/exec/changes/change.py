@@ -127,13 +127,15 @@ def name_new_member(number: int) -> str:
 
 
 def write_change(archive: ZipFile, change: Change, top: Path, old_paths: Sequence[Path | None] = ()) -> None:
-    """`top` has the new files, and `old_paths` are those of the entries. Equal changes give equal bytes."""
+    """`top` has the new files, and `old_paths` are those of the entries.
+
+    The new files are stored from the oldest to the newest, so that `--apply` can keep the order of their times.
+    """
     index = json.dumps({"version": VERSION, **change._asdict()}).encode()
     add_member(archive, ZipInfo(_INDEX_MEMBER), iter([index]), len(index))
-    for number, entry in enumerate(change.entries):
-        if entry.new is not None:
-            path = top / entry.name
-            add_member(archive, ZipInfo(name_new_member(number)), iter_content(path), path.lstat().st_size)
+    new_paths = {number: top / entry.name for number, entry in enumerate(change.entries) if entry.new is not None}
+    for number, path in sorted(new_paths.items(), key=lambda pair: pair[1].lstat().st_mtime_ns):
+        add_member(archive, ZipInfo(name_new_member(number)), iter_content(path), path.lstat().st_size)
     for number, old_path in enumerate(old_paths):
         if old_path is not None and change.entries[number].new is not None:
             with open_content(old_path) as content:

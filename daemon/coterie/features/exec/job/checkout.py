@@ -38,6 +38,7 @@ def set_up_checkout(
         invocation.directory,
         invocation.covered,
         invocation.discard,
+        invocation.included,
         tolerates_ignored=bool(invocation.outputs),
         is_strict=invocation.is_strict,
     )

@@ -2,8 +2,9 @@
 
 import os
 import re
-from collections.abc import Collection, Iterable, Iterator
-from itertools import chain
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from itertools import chain, pairwise
+from typing import Final
 
 from coterie.features.exec.options import Options
 from coterie.features.exec.placeholders import ItemKind, Template, find_shell_scripts
@@ -12,7 +13,15 @@ from coterie.features.exec.send.output_paths import refuse_output_path
 from coterie.features.exec.send.tree import LocalTree
 from coterie.source.mentions import Mention, find_in_command, list_values
 from coterie.source.missing_files import MissingFiles
+from coterie_protocols.errors import UserError
 from coterie_protocols.names import VOLUME_LABEL_PREFIX
+
+_GIT_READERS: Final = frozenset(
+    {"archive", "blame", "branch", "describe", "diff", "grep", "log", "ls-files", "ls-tree", "rev-list", "rev-parse"}
+    | {"shortlog", "show", "status", "tag"}
+)
+_OTHER_REPOSITORY: Final = ("clone", "init", "--no-index")
+"""A command with one of these words makes its own repository, or needs none."""
 
 
 def refuse_missing_files(
@@ -26,12 +35,27 @@ def refuse_missing_files(
     mentions = list(find_in_command(words, scripts))
     for mention in mentions:
         refuse_output_path(mention.text, options.outputs, mention.script)
+    _refuse_missing_repository(options, tree, mentions)
     covered = list(_list_covered(options))
     if options.each_file and len(items) == 1:  # there is no other item
         covered += items
     has_volumes = any(VOLUME_LABEL_PREFIX in labels for labels in options.on)
     missing = MissingFiles(tree, covered=covered, inputs=inputs, has_volumes=has_volumes)
     missing.refuse(chain(mentions, _find_in_items(template, items, tree) if options.each or options.each_row else ()))
+
+
+def _refuse_missing_repository(options: Options, tree: LocalTree, mentions: Sequence[Mention]) -> None:
+    """Git would fail in the job, but a pipeline or `$(git describe)` would go on without its output."""
+    if options.change_option or tree.is_excluded(".git") or not os.path.exists(tree.root / ".git"):
+        return
+    uses = [second for first, second in pairwise(mentions) if first.text == "git" and second.text in _GIT_READERS]
+    words = {*(mention.text for mention in mentions), *(options.setup or "").split()}
+    if uses and words.isdisjoint(_OTHER_REPOSITORY):
+        raise UserError(
+            f"{uses[0].script or 'the command'} runs `git {uses[0].text}`, but the repository does not travel",
+            "add --apply, which sends its history to every machine; "
+            f"if that is not needed, add --exclude {tree.to_item('.git')}",
+        )
 
 
 def _list_covered(options: Options) -> Iterator[str]:

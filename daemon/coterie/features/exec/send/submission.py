@@ -63,7 +63,6 @@ class Submission:
         self._options = options
         self._tree = LocalTree(options.outputs, options.state, options.exclude, options.secret_file, options.done)
         self._uploads = Uploads(client, self._tree, scratch)
-        self._included = self._tree.match_included(options.include)
         self._files = InputFiles(self._tree, options.each_file)
         _refuse_expanded_pattern(options)
         self._requirements = _read_requirements(options, self._tree)
@@ -92,6 +91,8 @@ class Submission:
         if self._files.outside and options.change_option:
             raise UserError(f"{options.change_option} cannot change files outside the project", "use --output")
         self._output_seed = self._select_output_seed()
+        optional = self._tree.select_optional(options.include, is_applied=options.apply)
+        self._included = self._tree.match_included(options.include, optional)
         if options.host_rate:
             warn_about_missing_hosts(self.items)
         self._unfinished = self._select_unfinished()
@@ -175,6 +176,8 @@ class Submission:
             may_apply=not (
                 options.change_option or options.cron or options.state or options.batch_size or self._files.outside
             ),
+            is_applied=options.apply,
+            included=[os.path.relpath(pattern, self._tree.root) for pattern in options.include if options.apply],
             has_unsent_input=has_unsent_input(options),
             secrets=secrets if options.change_option else (),
         )

@@ -15,7 +15,7 @@ from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.humanize import format_binary_size, format_count
 from coterie.source.git.git_command import find_source_root, run_git_if_repository
 from coterie.source.home_directories import contains_home
-from coterie.source.relative_paths import is_within
+from coterie.source.relative_paths import is_placeholder, is_within
 from coterie.source.selection import Selection
 from coterie.source.tree import fits_in_source, list_source_files, list_tracked_files
 from coterie.source.work_tree import FILES_MAX, LARGEST_FILES_SHOWN, TreeTooLarge
@@ -47,6 +47,18 @@ class LocalTree(Selection):
         """The output directories that start with their local files."""
         if record is not None:
             self.omitted += (os.path.relpath(path, root) for path in (record, record.resolve()))
+
+    def select_optional(self, included: Iterable[str], *, is_applied: bool) -> list[str]:
+        """Return the patterns of `--include` that need not add a file to the source tree.
+
+        Their files travel with an output directory, or the command is yet to create them for `--apply`.
+        """
+        names = {pattern: os.path.relpath(pattern, self.root) for pattern in included}
+        return [
+            pattern
+            for pattern, name in names.items()
+            if is_within(name, self.seeded) or (is_applied and not is_within(name, self.omitted))
+        ]
 
     def pack_source(
         self, tar: Path, added: Collection[str], removed: Collection[str], bytes_max: int = DEFAULT_BLOB_BYTES_MAX
@@ -85,7 +97,7 @@ class LocalTree(Selection):
             listing = run_git_if_repository(self.root / output, "ls-files", "-z") or ""
             tracked = (f"{output}/{name}" for name in listing.split("\0")[:-1])
             names = (name for name in tracked if os.path.lexists(self.root / name))
-            hidden = {name for name in names if not _is_placeholder(name) and not self.is_excluded(name)}
+            hidden = {name for name in names if not is_placeholder(name) and not self.is_excluded(name)}
             hidden -= {name for name in hidden if is_within(name, self._states)}
             if hidden:
                 hidden -= self._list_results(output)
@@ -117,10 +129,6 @@ class LocalTree(Selection):
             problem = f"the source tree exceeds {format_binary_size(bytes_max)}; its largest files are {shown}"
         example = shlex.quote(f"./{glob.escape(os.path.relpath(self.root / top))}")
         return UserError(problem, f"leave out what the command does not need: --exclude {example}")
-
-
-def _is_placeholder(name: str) -> bool:
-    return os.path.basename(name) in (".gitkeep", ".keep", ".gitignore")
 
 
 def _is_record(path: Path) -> bool:

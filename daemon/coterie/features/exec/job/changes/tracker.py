@@ -23,9 +23,10 @@ from coterie.features.exec.changes.job_repository import JobRepository
 from coterie.features.exec.invocation import CHANGE_FILE, Invocation
 from coterie.formats.file_archive import FileEntry, Scan, escape_name, scan_outputs
 from coterie.sandbox.removal import remove_path
+from coterie.source.caches import is_cache
 from coterie.tries.clean_tree import CleanTree
 from coterie.tries.left_files import LeftFileFinder
-from coterie.tries.tree import BYTECODE_DIR, Differences, Tree
+from coterie.tries.tree import Differences, Tree
 from coterie_protocols.errors import UserError
 
 SECRET_CHARS_MIN: Final = 8
@@ -115,6 +116,7 @@ class ChangeTracker:
         names = {name for name in names if not self._finder.is_discarded(tree.top, name)}
         ignored = self._select_ignored(tree.top, names, differences, item)
         staying = {name for name in ignored if not self._is_named_like_input(name, item)}
+        staying = {name for name in staying if not self._finder.is_included(name)}
         if any(self._is_deleted(tree.top, name, item) for name in names):
             # Any ignored file may be what has become of the deleted one, as after `gzip a.log` or `mv a build/`.
             staying = {name for name in staying if self._finder.is_by_product(tree.top, name)}
@@ -129,7 +131,7 @@ class ChangeTracker:
                 entries.append(entry._replace(is_ignored=name in ignored))
             elif is_special:
                 left.append(name)
-        made = [name for name in differences.made_directories if name not in ignored]
+        made = [name for name in differences.made_directories if name not in ignored or self._finder.is_included(name)]
         made = [name for name in made if not is_reserved(name) and not self._is_in_new_cache(tree.top, f"{name}/")]
         removed = [name for name in differences.removed_directories if not is_reserved(name)]
         return Change(entries, made, removed), left
@@ -149,7 +151,7 @@ class ChangeTracker:
     def _is_in_new_cache(self, top: Path, name: str) -> bool:
         """Every item would write its own `__pycache__`, and they would all conflict."""
         parents = [str(parent) for parent in Path(f"{name}x").parents][:-1]
-        is_cached = any(_is_cache(f"{top}/{parent}") and not is_reserved(parent) for parent in parents)
+        is_cached = any(is_cache(f"{top}/{parent}") and not is_reserved(parent) for parent in parents)
         return is_cached and not os.path.lexists(self._submitted / name)
 
     def _select_ignored(self, top: Path, names: set[str], differences: Differences, item: ItemInput | None) -> set[str]:
@@ -198,9 +200,3 @@ def _count(value: bytes, path: Path) -> int:
         count += window.count(value)
         tail = window[1 - len(value) :]
     return count
-
-
-def _is_cache(directory: str) -> bool:
-    """Tools mark their caches with CACHEDIR.TAG. Only hidden ones count, because Cargo also marks its results."""
-    name = os.path.basename(directory)
-    return name == BYTECODE_DIR or (name.startswith(".") and os.path.exists(os.path.join(directory, "CACHEDIR.TAG")))

@@ -76,8 +76,10 @@ class WorkingTree:
         return Entry(entry.name, local, new)
 
     def _update(self, archive: ZipFile, updates: dict[int, Entry]) -> None:
+        ages = {name: position for position, name in enumerate(archive.namelist())}
         with Transaction.begin(self._root) as transaction:
-            for number, entry in updates.items():
+            for number in sorted(updates, key=lambda number: ages.get(name_new_member(number), 0)):
+                entry = updates[number]
                 with archive.open(name_new_member(number)) if entry.new else nullcontext() as content:
                     transaction.add(entry, content)
             for entry in updates.values():

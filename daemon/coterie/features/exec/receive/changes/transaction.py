@@ -61,6 +61,7 @@ class Transaction:
         self._root = root
         self._directory = root / JOURNAL_DIR
         self._entries: list[Entry] = []
+        self._newest_ns = 0
 
     @classmethod
     @contextmanager
@@ -75,11 +76,16 @@ class Transaction:
             _roll_back(root)
 
     def add(self, entry: Entry, content: IO[bytes] | None) -> None:
-        """`entry.old` must be exactly what the project has."""
+        """`entry.old` must be exactly what the project has.
+
+        Each file gets the current time, and a later one than those added before it, because `make` compares them.
+        """
         staged = self._directory / f"new-{len(self._entries)}"
         if entry.new is not None:
             assert content is not None, "a new file has content"
             _stage(staged, entry.new, content)
+            self._newest_ns = max(staged.lstat().st_mtime_ns, self._newest_ns + 1)
+            os.utime(staged, ns=(self._newest_ns, self._newest_ns), follow_symlinks=False)
         self._entries.append(entry)
 
     def commit(self) -> None:
