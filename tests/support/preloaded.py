@@ -40,12 +40,18 @@ class ForkedCommand:
     """
 
     def __init__(
-        self, arguments: Sequence[str], env: Mapping[str, str], stdout: int, stderr: int, network: str = ""
+        self,
+        arguments: Sequence[str],
+        env: Mapping[str, str],
+        stdout: int,
+        stderr: int,
+        network: str = "",
+        cwd: Path | None = None,
     ) -> None:
         self.returncode: int | None = None
         self._server = _connect()
         network = f"/run/netns/{network}" if network else "/proc/thread-self/ns/net"
-        request = json.dumps({"arguments": arguments, "env": dict(env), "cwd": os.getcwd()}).encode()
+        request = json.dumps({"arguments": arguments, "env": dict(env), "cwd": str(cwd or Path.cwd())}).encode()
         with open(os.devnull, "rb") as stdin, open(network, "rb") as namespace:
             files = [stdin.fileno(), stdout, stderr, namespace.fileno()]
             socket.send_fds(self._server, [len(request).to_bytes(4, "big")], files)
