@@ -43,10 +43,6 @@ from coterie.tries.trees import Needs, Trees
 from coterie_protocols.errors import UserError
 
 _TYPES_WITHOUT_PROCESSES: Final = ("map", "http", "ai")
-_SERIAL: Final = (
-    "a machine runs one item at a time, because an editable install needs the source tree at its own path; "
-    "more take the isolation level bwrap, and no container"
-)
 
 
 class _LaneServer(MapExecutor):
@@ -116,8 +112,6 @@ class _LaneServer(MapExecutor):
         results = Results(connection, exchange, self._settings["part_bytes"], self._work.temporary, print_line)
         for warning in self._warnings:
             connection.send(FromExecutor.NOTICE, topic=warning, text=warning)
-        if self._trees.is_serial and self._settings["items_at_once"] > 1:
-            connection.send(FromExecutor.NOTICE, topic="serial", text=_SERIAL)
         try:
             await Lane(calls, connection, results, self._memory).serve()
         except* (StepFailed, UserError, OSError) as errors:

@@ -36,6 +36,7 @@ from coterie.features.exec.send.tree import LocalTree, append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.features.exec.send.workflow import WorkflowBuilder
 from coterie.formats.generated_steps import name_project
+from coterie.formats.submitter import Submitter
 from coterie.source.attributes import ATTRIBUTES_ARTIFACT, ATTRIBUTES_FILE
 from coterie.source.directories import pack_attributes
 from coterie_protocols.errors import UserError
@@ -98,8 +99,15 @@ class Submission:
         self._unfinished = self._select_unfinished()
         secrets, self._secret_fields = _read_secrets(client, options)
         project = "" if options.no_cache else name_project(self._tree.root)
+        submitter = Submitter.describe(self._tree.root, has_set_up=bool(options.setup))
         self._builder = WorkflowBuilder(
-            self._build_invocation(secrets), labels, secrets, options.name or "", _read_crons(options), project
+            self._build_invocation(secrets),
+            labels,
+            secrets,
+            options.name or "",
+            _read_crons(options),
+            project,
+            submitter,
         )
 
     def _select_output_seed(self) -> "OutputSeed | None":

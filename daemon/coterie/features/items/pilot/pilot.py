@@ -22,6 +22,7 @@ from coterie.features.items.messages import (
     Granted,
     Hello,
     Link,
+    Notice,
     Offer,
     Parked,
     Welcome,
@@ -51,6 +52,11 @@ COPYING_MAX: Final = 4
 """While this many archives are being copied to other machines, a lane that has another one waits."""
 KILLED_EXIT_CODE: Final = 137
 STRAYED_RUNS_MAX: Final = 256
+_SLOWED: Final = Notice(
+    "serial",
+    "a machine runs one item at a time, because its items need their own files at the path of the set-up; "
+    "more take the isolation level bwrap, and neither a container nor a server from the set-up",
+)
 
 log = structlog.get_logger(__name__)
 
@@ -238,6 +244,8 @@ class Pilot:
         self._send_offer(min(lanes_max, pool.count_slots()))
         if self._welcome is None:
             return
+        if self._is_serial and not self._assignment.is_serial and pool.count_slots() * self._welcome.lanes_per_slot > 1:
+            self._reports.notify(_SLOWED)
         tenant.share = Fraction(1, self._welcome.lanes_per_slot)
         while len(self._lanes) < min(lanes_max, pool.count_slots() * self._welcome.lanes_per_slot):
             self._lanes.append(_Lane(len(self._lanes)))

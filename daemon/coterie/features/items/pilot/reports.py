@@ -92,7 +92,8 @@ class Reports:
             del self.active[lease.request]
 
     def notify(self, notice: Notice) -> None:
-        if self._notices.setdefault(notice.topic, notice) is notice:
+        if notice.topic not in self._notices:
+            self._notices[notice.topic] = notice
             self.outbox.put(notice)
 
     def confirm(self, serial: int) -> None:

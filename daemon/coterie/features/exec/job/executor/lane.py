@@ -38,10 +38,6 @@ _STRAYED: Final = {
     Separation.MOUNTS: "an item started a container, which would not see the item's own files",
     Separation.SHARED: "an item wrote into the source tree, which the items shared",
 }
-_SERIAL: Final = (
-    "a machine runs one item at a time, because its items need their own files at the path of the set-up; "
-    "that takes the isolation level bwrap, and neither a container nor a server from the set-up"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,8 +50,6 @@ class Shared:
     exchange: Path
     part_bytes: int
     temporary: Path
-    is_slowed: bool
-    """Whether the trees allow fewer lanes than the pilot would have."""
     halts: list[float] = field(default_factory=lambda: [-inf])
     """When tries have left files. The leases of that time start no further try."""
 
@@ -104,7 +98,6 @@ class Lane:
         shared = self._shared
         try:
             self._files = ItemFiles(self._invocation, shared.checkout, shared.trees.open_place(), self._storage)
-            self._warn("serial", _SERIAL * shared.is_slowed)
             while True:
                 request, lines = self._connection.receive()
                 with self.busy:

@@ -50,10 +50,7 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
         template = Template(invocation.arguments, _get_item_kind(invocation), invocation.aliases)
         memory = MemoryWatch(settings["memory"])
         exchange = Path(settings["exchange"])
-        is_slowed = trees.is_serial and settings["items_at_once"] > 1
-        shared = Shared(
-            launcher, template, trees, checkout, memory, exchange, settings["part_bytes"], temporary, is_slowed
-        )
+        shared = Shared(launcher, template, trees, checkout, memory, exchange, settings["part_bytes"], temporary)
         while True:
             control.receive()
             lanes.append(Lane(shared, Connection(address)))
