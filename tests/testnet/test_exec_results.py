@@ -54,7 +54,7 @@ def test_a_seed_keeps_names_modes_and_the_times_of_files(user) -> None:
 
 
 def test_each_try_starts_with_an_empty_output_directory(user) -> None:
-    script = "ls out; [ -e tried ] && touch out/whole && exit; mkdir -m 500 out/half; touch tried; exit 1"
+    script = 'ls out; ! mkdir "$RUNNER_TEMP/tried" && touch out/whole && exit; mkdir -m 500 out/half; exit 1'
     assert user.run("--retries", "1", "--output", "out", "sh", "-c", script)[0] == b""
     assert os.listdir(user.tree / "out") == ["whole"]
 

@@ -112,7 +112,8 @@ def test_a_crash_keeps_the_last_save_and_warns_twice(cluster, user, state) -> No
 
 def test_timeouts_and_retries_keep_what_each_try_has_printed(user, state) -> None:
     script = (
-        "trap 'echo >>data/tries; exit' TERM; touch data/tries; wc -l <data/tries | tee n; grep -q 2 n || sleep 600"
+        "trap 'echo >>data/tries; exit' TERM; touch data/tries; n=$(wc -l <data/tries); echo $n; "
+        "[ $n = 2 ] || sleep 600"
     )
     stdout, stderr = user.run(*state, "--timeout", "2s", "--retries", "1", "sh", "-c", script, code=124)
     assert stdout == b"0\n1\n"
@@ -167,7 +168,7 @@ def test_a_new_run_points_to_the_output_of_the_cancelled_one(user) -> None:
     process = start_crawler(user, *state)
     process.send_signal(signal.SIGINT)
     run = find_run(finish(process, 130)[1])
-    stdout, stderr = finish(start_crawler(user, *state), 0)
+    stdout, stderr = user.run(*state, "--output", "out", sys.executable, "crawl.py")
     assert stdout == b"after-shutdown\n"
     assert f"coterie output {run}" in stderr
     assert "unclean" not in stderr
