@@ -166,11 +166,18 @@ def test_a_map_that_writes_outside_the_project_raises(machine, directory) -> Non
     assert MAP_HINT in result.stderr
 
 
-def test_scratch_files_and_settings_can_be_written(machine) -> None:
+def test_an_item_that_writes_beside_the_project_fails(machine) -> None:
+    result = machine.exec("mkdir ../results; touch ../results/x", "--each", "list")
+    assert result.returncode in (1, 73), result.stderr
+    assert "results" in result.stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--each", "list")], ids=["command", "list"])
+def test_scratch_files_and_settings_can_be_written(machine, options) -> None:
     script = 'mkdir -p ~/.config/tool; touch ~/.config/tool/x "$TMPDIR/x"'
     if machine.level == "bwrap":
         script += "; mkdir /tmp/new /var/tmp/other"
-    result = machine.exec(script)
+    result = machine.exec(script, *options)
     assert result.returncode == 0, result.stderr
 
 

@@ -109,6 +109,6 @@ def test_each_release_runs_the_lists_that_it_can_read(daemons, tmp_path) -> None
     assert "newer release" in bob.read(find_run(stderr), code=2)[1]
 
     waiting = ann.detach("--on", "b", "echo", "late")
-    until(lambda: new.run_command("explain", waiting).stdout, lambda text: "0.8.0" in text, WAIT_S_MAX)
+    until(lambda: new.run_command("explain", waiting).stdout, lambda text: "needs 0.8" in text, WAIT_S_MAX)
     upgrade(old, daemons)
     assert ann.read(waiting, "--follow")[0] == b"late\n"

@@ -139,7 +139,7 @@ def test_a_terminal_gets_each_byte_once_while_the_command_runs(user, state, is_r
 
 
 def test_a_terminal_is_told_that_a_retry_replaces_the_output(user) -> None:
-    script = "echo same; [ -e tried ] && echo good && gate && exit; touch tried; echo bad; gate; exit 1"
+    script = 'cd "$RUNNER_TEMP"; echo same; [ -e tried ] && echo good && gate && exit; >tried; echo bad; gate; exit 1'
     terminal = Terminal(user, ["--on", "two", "--retries", "1"], script)
     terminal.expect(b"same\nbad\n")
     terminal.open_gate()

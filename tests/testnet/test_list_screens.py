@@ -75,9 +75,10 @@ def sign_in(user) -> str:
 
 def test_exec_status_and_agents_group_failures_alike(user, report, run) -> None:
     texts = [report, show(user, "status", run), format_run_report(user.daemon.client, user.daemon.client.run(run))]
+    failed = [("2", "gone-first"), ("4", "gone-second"), ("5", MARKUP)]
     for text in texts:
         assert re.search(r"2 items failed on [a-z, ]+: exit code 22: 404 for \{\}\n", text)
-        assert re.findall(r"item (\d): (.*)", text) == [("2", "gone-first"), ("4", "gone-second"), ("5", MARKUP)]
+        assert re.findall(r"(?<!such as )item (\d): (.*)", text) == failed
         assert re.search(r"3 of 6 items on \d machines? in [\d.]+ s; 3 items failed", text)
         assert not JARGON.search(text)
     assert report.splitlines()[-1].startswith("3 of 6 items")
@@ -219,6 +220,7 @@ def test_the_download_has_the_files_of_output_directories(user, chromium, is_lis
         downloaded = {member: archive.read(member) for member in archive.namelist() if not member.endswith("/")}
     delivered = {f"files/{name}/{file.name}": file for file in (user.tree / name).iterdir() if file.is_file()}
     assert downloaded.pop("stdout/data") == stdout
+    assert is_list or downloaded.pop("baseline.json")
     assert downloaded.keys() == delivered.keys()
     assert sorted(downloaded.values()) == sorted(file.read_bytes() for file in delivered.values())
 

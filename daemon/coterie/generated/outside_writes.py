@@ -29,10 +29,13 @@ class OutsideWrites:
                 os.utime(directory, ns=(0, 0))
                 self._names[directory] = set(os.listdir(directory))
 
-    def find(self) -> str:
-        """Return an error if there is a new entry. Later tries fail too, because they may have written into it."""
+    def find(self, own_dir: str = "") -> str:
+        """Return an error if there is a new entry. Later tries fail too, because they may have written into it.
+
+        The try had `own_dir` to itself, so what it has written there is kept with its left files.
+        """
         for directory, known in self._names.items():
-            if not os.stat(directory).st_mtime_ns:
+            if directory == own_dir or not os.stat(directory).st_mtime_ns:
                 continue
             for name in sorted(set(os.listdir(directory)) - known):
                 path = os.path.join(directory, name)

@@ -142,18 +142,19 @@ class Launcher:
                     ended = self._supervise(process, read_end, capture, errors, surroundings.find_excess)
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
-            ended = self._check_outside_writes(ended, errors)
+            ended = self._check_outside_writes(ended, surroundings.place, errors)
             return self._end_processes(ended, process.pid, surroundings.place, errors)
         finally:
             os.close(read_end)
 
-    def _check_outside_writes(self, ended: Exit, errors: ErrorLines) -> Exit:
+    def _check_outside_writes(self, ended: Exit, place: Place | None, errors: ErrorLines) -> Exit:
         if self._outside is None:
             return ended
         if ended.code and self._outside.is_cause(errors.tail):
             errors.write_message(f"hint: {COMMAND_HINT}")
             return ended._replace(cause=f"{ended.cause} ({COMMAND_HINT})")
-        if not ended.code and (problem := self._outside.find()):
+        own_parent = str(place.tree.top.parent) if place is not None and place.has_own_parent else ""
+        if not ended.code and (problem := self._outside.find(own_parent)):
             errors.write_message(f"{problem}: {COMMAND_HINT}")
             return Exit(1, f"{problem}: {COMMAND_HINT}")
         return ended
