@@ -219,6 +219,16 @@
 - subject: Secrets
   promises:
     - promise: >-
+        A command or a map is refused if its inputs contain one of its [secrets](../guides/exec.md#secrets). Only the
+        submitting machine can read a result that contains one.
+      tests:
+        - test_an_input_with_a_secret_is_refused
+        - test_only_the_submitter_gets_the_result_of_one_command
+        - test_only_the_submitter_sees_the_output_of_a_running_command
+        - test_each_part_of_an_item_is_checked_and_the_item_is_not_retried
+        - test_a_state_with_a_secret_is_not_saved
+        - test_a_map_is_checked_like_a_list
+    - promise: >-
         Secrets are encrypted for the machines that had the `work` role when the run was submitted.
       tests:
         - test_non_recipient_gets_an_error

@@ -10,7 +10,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 from coterie.features.exec.changes.target import ChangeTarget
-from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.invocation import VERSION, Invocation
 from coterie.features.exec.job.changes.tracker import ChangeTracker
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.delivery import Delivery
@@ -44,7 +44,9 @@ def _describe(path: Path) -> object:
 class ChangeRun:
     """The tries of a list in `project`, which all use one lane. With a `prefix`, it creates branches."""
 
-    def __init__(self, project: Path, prefix: str = "", options: tuple[str, ...] = (), secrets=()) -> None:
+    def __init__(
+        self, project: Path, prefix: str = "", options: tuple[str, ...] = (), secrets=(), version: int = VERSION
+    ) -> None:
         self._top = Path(tempfile.mkdtemp(dir=project.parent))
         self.target = ChangeTarget(str(project), prefix, first_run=self._top.name)
         with chdir(project):
@@ -55,7 +57,9 @@ class ChangeRun:
         unpack_source(project.parent / "source.tar", checkout)
         (checkout / ATTRIBUTES_FILE).write_bytes(self._artifacts[ATTRIBUTES_ARTIFACT])
         restore_attributes(checkout, "")
-        self._tracker = ChangeTracker(invocation._replace(secrets=secrets), checkout, self._top / "storage")
+        self._tracker = ChangeTracker(
+            invocation._replace(secrets=secrets, version=version), checkout, self._top / "storage"
+        )
         set_up = SetUp(checkout)
         shell(checkout, invocation.setup)
         set_up.finish()
@@ -69,7 +73,7 @@ class ChangeRun:
         self._tree.reset()
         output = shell(self._tree.top, script)
         scan, self.left = self._tracker.collect(self._tree, item)
-        self.problems += scan.problems
+        self.problems += [*scan.problems, *filter(None, scan.checked.values())]
         self.changes.append((self._tree.top / scan.entries[-1].name).read_bytes() if scan.entries else None)
         return output
 

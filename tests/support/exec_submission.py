@@ -42,6 +42,12 @@ class FakeClient:
     def get(self, route: str):
         return {"/v1/exec/limits": {"blob_bytes_max": BLOB_BYTES_MAX}}[route]
 
+    def status(self):
+        return {"peer": "submitter"}
+
+    def list_values(self, kind: str):
+        return {"values": []}
+
     def repositories(self):
         return {"repositories": []}
 

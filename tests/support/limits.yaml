@@ -56,6 +56,7 @@ Distributed maps and `coterie exec`:
   coterie.features.exec.artifact_parts:PARTS_MAX:
     Parts of one command's output, and of its `--stdin`. Each has the size of the setting `blob_bytes_max`.
   coterie.features.exec.send.output_seed:SEED_BYTES_MAX: Size of an output directory that starts with its local files
+  coterie.formats.checked_secrets:CHECKED_FILE_BYTES_MAX: Size of a file that is searched for secrets
   coterie.features.state.command_step:OUTPUTS_MAX: Output directories of a command with `--state`
   coterie.system.stop_times:STATE_GRACE_S: Time that such a command has to exit after SIGTERM
   coterie.features.exec.job.capture:STOP_GRACE_S: The same without `--state`

@@ -386,7 +386,8 @@ def test_variables_and_secrets_reach_the_function(cluster, project) -> None:
         os.environ.update(COLOR="${{ red }}", token="local-value")
         read = lambda name: os.environ[name]
         names = ["COLOR", "OMP_NUM_THREADS", "token", "STORED"]
-        values = Client().map(read, names, env=["COLOR", "OMP_NUM_THREADS=7"], secrets=["token", "STORED"])
+        secrets = dict.fromkeys(("secrets", "reveal_secrets"), ["token", "STORED"])
+        values = Client().map(read, names, env=["COLOR", "OMP_NUM_THREADS=7"], **secrets)
         assert list(values) == ["${{ red }}", "7", "local-value", "stored-value"]
         with pytest.raises(ItemFailed, match=r"float: '\\*\\*\\*'"):
             list(Client().map(lambda name: float(os.environ[name]), ["KEY"], secrets={"KEY": "given-value"}))

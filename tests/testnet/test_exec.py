@@ -29,7 +29,7 @@ def test_one_command_has_its_bytes_its_exit_code_and_its_files(user) -> None:
     script = r"""printf '\0\377'; printf '%s' "$KEY $A $RUNNER_NAME" >/dev/stdout
         echo "::error::$KEY" >&2; cp made out; exit 7"""
     options = ("--on", "two", "--secret", "KEY", "--env", "A=${{ 1 }}", "--output", "out", "--setup", "echo x >made")
-    stdout, stderr = user.run(*options, "--retries", "1", "--", "sh", "-c", script, code=7)
+    stdout, stderr = user.run(*options, "--reveal-secret", "KEY", "--retries", "1", "--", "sh", "-c", script, code=7)
     assert stdout == b"\0\xffhidden-value ${{ 1 }} two"
     assert stderr.count("::error::***") == 2
     assert (user.tree / "out" / "made").read_text() == "x\n"

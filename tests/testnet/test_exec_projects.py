@@ -48,7 +48,16 @@ def test_an_environment_is_built_once_until_its_inputs_change(user) -> None:
     user.write("keys.env", "api_key=hidden-value\n")
     user.write("list", "a\nb\n")
     user.write("show.py", SHOW_PACKAGE)
-    options = ("--on", "two", "--requirements", "lists/prod.txt", "--secret-file", "keys.env")
+    options = (
+        "--on",
+        "two",
+        "--requirements",
+        "lists/prod.txt",
+        "--secret-file",
+        "keys.env",
+        "--reveal-secret",
+        "api_key",
+    )
     write_wheel(user.tree / "wheels", "old")
     first = user.run(*options, "python3", "show.py")[0]
     assert first.startswith(b"old hidden-value ")

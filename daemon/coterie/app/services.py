@@ -78,6 +78,7 @@ from coterie.system.error_boundaries import keep_running
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
+from coterie_protocols.workflow.secrets.sealed_secrets import open_sealed_untrusted
 
 log = structlog.get_logger(__name__)
 
@@ -162,6 +163,7 @@ def build_services(
         singleton_tasks=singleton_tasks,
         inventory=inventory,
         sign=key.sign,
+        open_sealed=partial(open_sealed_untrusted, key=key),
         is_leaving=repairer.server.is_leaving,
         daemon=daemon,
         overview=overview,

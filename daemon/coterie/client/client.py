@@ -152,7 +152,9 @@ class Client:
         These keywords mean what the options of `coterie exec` do, unless the function has a parameter of that name:
 
         - `env`: variables that every machine can read, as a dict, or as a list of names from this process.
-        - `secrets`: masked variables, in the same forms. A name can also be that of a stored secret.
+        - `secrets`: masked variables, in the same forms. A name can also be that of a stored secret. A map
+          whose inputs contain such a value is refused, and an item whose result does fails.
+        - `reveal_secrets`: the names of the secrets that results may contain, for every machine to read.
         - `include`: patterns for files that travel although Git ignores them.
         - `exclude`: patterns for files that stay here, and that the function does not need.
 

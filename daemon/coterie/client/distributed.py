@@ -11,6 +11,7 @@ from coterie.formats.documents import RunDocument
 
 if TYPE_CHECKING:
     from coterie.client.map_sources import MapSources
+    from coterie.client.run_secrets import RunSecrets
     from coterie.client.sending import Sender
     from coterie.engine.distributed.document import DistributedPlan
 
@@ -72,7 +73,7 @@ def submit_plan(
     on_warning: Callable[[str], None] | None = None,
     care: str = "normal",
     sources: "MapSources | None" = None,
-    secret_fields: Mapping[str, Any] | None = None,
+    secrets: "RunSecrets | None" = None,
 ) -> RunDocument:
     from coterie.engine.distributed.document import EVENT
     from coterie.engine.distributed.payload import KEY
@@ -93,11 +94,15 @@ def submit_plan(
         "payload": {KEY: payload},
         "priority": priority,
         "git": {"kind": plan.kind},
-        **(secret_fields or {}),
+        **(secrets.request_fields if secrets else {}),
     }
     if with_source:
         upload = partial(upload_tree, calls, prepared.tree, artifacts=sender.artifacts, sources=sources)
         request["source"] = upload() if on_warning is None else upload(on_warning)
     if sender.artifacts:
         request["artifacts"] = sender.artifacts
+    if secrets is not None:
+        from coterie.client.map_variables import refuse_in_request
+
+        refuse_in_request(secrets, request)
     return calls.submit(request)

@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Generator, Iterator
 from contextlib import closing
 from tempfile import TemporaryFile
-from typing import Any
+from typing import Any, Final
 
 from coterie.client.calls.client import Client
 from coterie.client.item_failure import build_item_failure
@@ -23,6 +23,11 @@ from coterie.formats.lines import strip_control_characters
 from coterie.lists.reading import ListReader, OutputReader
 from coterie.lists.records import Record, Row
 from coterie_protocols.errors import UserError
+
+_WITHHELD_HINT: Final = (
+    "; to fetch its result, run: coterie output {} --left DIR; if it is meant to contain the secret, name that in "
+    "reveal_secrets=[...]"
+)
 
 
 class _ProgressLine:
@@ -124,7 +129,8 @@ class MapFollower:
             return None
         else:
             input_ = self._map.inputs[row.position]
-            failure = build_item_failure(row.position, input_, row.machine, row.error, parse_failure(data))
+            error = row.error + _WITHHELD_HINT.format(self._map.run) * row.is_withheld
+            failure = build_item_failure(row.position, input_, row.machine, error, parse_failure(data))
         if self._returns_exceptions:
             return failure
         raise failure

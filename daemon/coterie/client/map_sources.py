@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from itertools import chain
 from pathlib import Path
 from types import CodeType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from coterie.engine.functions.location import PACKAGE_DIR_NAMES, is_interactive, unwrap_task
 from coterie.source.mentions import Mention, find_in_script
@@ -18,6 +18,9 @@ from coterie.source.missing_files import MissingFiles
 from coterie.source.selection import Selection
 from coterie.source.tree import list_source_files
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.client.run_secrets import RunSecrets
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +33,7 @@ class MapSources:
     arguments: Sequence[Any] = ()
     discard: Sequence[str] = ()
     has_volumes: bool = False
+    secrets: "RunSecrets | None" = None
 
     def pack(self, root: Path, tar: Path) -> tuple[Selection, tuple[str, ...]]:
         """Also return the files that are left out although they were selected. Raise UserError."""
@@ -44,6 +48,9 @@ class MapSources:
         missing = MissingFiles(selection, covered=covered, has_volumes=self.has_volumes, format_option=_format_option)
         literals = chain.from_iterable(_find_literals(function, selection) for function in self.functions)
         missing.refuse(chain(literals, self._find_in_arguments()))
+        if self.secrets is not None:
+            hint = "remove the value from the file, or leave the file out with exclude=[...]"
+            self.secrets.refuse_in_files((selection.root / name for name in selection.packed), hint)
         return selection, skipped
 
     def _find_in_arguments(self) -> Iterator[Mention]:

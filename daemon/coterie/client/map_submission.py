@@ -33,7 +33,7 @@ from coterie.lists.plan import ITEMS_MAX, name_list, write_plan
 from coterie_protocols.errors import UserError
 
 _TASK_OPTIONS: Final = frozenset(field.name for field in fields(TaskOptions)).difference(MAP_OPTIONS)
-_RUN_OPTIONS: Final = ("env", "secrets", "include", "exclude")
+_RUN_OPTIONS: Final = ("env", "secrets", "reveal_secrets", "include", "exclude")
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,10 +65,10 @@ def submit_map(
     sender = Sender(calls)
     prepared = prepare(workflow, None if isinstance(source, bool) else Path(source), sender)
     env = read_env(options.get("env", ()))
-    secrets, secret_fields = read_secrets(calls, options.get("secrets", ()), prepared.tree)
+    secrets = read_secrets(calls, options.get("secrets", ()), options.get("reveal_secrets", ()), prepared.tree)
     sources = prepared.select_sources(options.get("include", ()), options.get("exclude", ()))
     values = chain.from_iterable(inputs) if len(lists) > 1 else inputs
-    sources = replace(sources, arguments=[*values, *arguments.values()])
+    sources = replace(sources, arguments=[*values, *arguments.values()], secrets=secrets)
     spec = spec_from_json(prepared.document)
     [step] = spec.steps
     child = get_child(step)
@@ -85,9 +85,10 @@ def submit_map(
         warnings.warn(f"the map waits, because no machine that is online has {wanted}", stacklevel=3)
     prepared.add_checksums()
     has_source = source is not False and prepared.root is not None
-    planned = plan_map(
-        spec_from_json(prepared.document), plan, distribution, source=has_source, env=env, secrets=secrets
-    )
+    if secrets is not None:
+        distribution = replace(distribution, env={**distribution.env, **secrets.build_job_variables()})
+    names = secrets.names if secrets else ()
+    planned = plan_map(spec_from_json(prepared.document), plan, distribution, source=has_source, env=env, secrets=names)
     run = submit_plan(
         calls,
         prepared,
@@ -96,7 +97,7 @@ def submit_map(
         with_source=has_source,
         priority=child.priority,
         sources=sources,
-        secret_fields=secret_fields,
+        secrets=secrets,
     )
     return SubmittedMap(run["run"], step.id, inputs, child.tolerated, sender.pickler.classes)
 

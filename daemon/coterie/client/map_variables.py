@@ -1,16 +1,24 @@
 """Reads the `env` and the `secrets` of `Client.map`, which mean what the options of `coterie exec` do."""
 
+import json
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Any
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Any
+from zipfile import ZipFile, ZipInfo
 
 from coterie.client.calls.client import Client
 from coterie.client.stored_values import filter_by_repository
 from coterie.engine.definition import parse_strings
+from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.source.git.repository_names import find_repository_names
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secrets.secret_validation import validate_name, validate_value
+
+if TYPE_CHECKING:
+    from coterie.client.run_secrets import RunSecrets
 
 Variables = Mapping[str, str] | Sequence[str]
 
@@ -36,11 +44,13 @@ def read_env(env: Variables) -> dict[str, str]:
     return values
 
 
-def read_secrets(calls: Client, secrets: Variables, tree: Path) -> tuple[list[str], dict[str, Any]]:
-    """Return the names of the variables, and the request's fields. A secret that is stored needs no value."""
+def read_secrets(calls: Client, secrets: Variables, revealed: Sequence[str], tree: Path) -> "RunSecrets | None":
+    """A secret that is stored needs no value."""
     parsed = _parse("secrets", secrets)
-    if not parsed:
-        return [], {}
+    if not parsed and not revealed:
+        return None
+    from coterie.client.run_secrets import RunSecrets  # slow to import
+
     repositories = find_repository_names(tree)
     entries = filter_by_repository(calls.list_values("secret")["values"], repositories)
     stored = {entry["name"] for entry in entries if not entry["environment"]}
@@ -53,4 +63,26 @@ def read_secrets(calls: Client, secrets: Variables, tree: Path) -> tuple[list[st
             raise UserError(
                 f"the secret {name} has no value", f"set it in the environment, or: coterie secret set {key}"
             )
-    return list(parsed), {"secrets": values, "repositories": repositories}
+    return RunSecrets(
+        calls, list(parsed), values, repositories, list(parsed), parse_strings("reveal_secrets", revealed)
+    )
+
+
+def refuse_in_request(secrets: "RunSecrets", request: Mapping[str, Any]) -> None:
+    """Search the encoded function, arguments and items. Only the caller's own daemon has their artifacts so far."""
+    from coterie.client.run_secrets import Input, describe_texts  # slow to import
+
+    hint = "let the function read it from os.environ"
+    texts = [request["text"], json.dumps(request["payload"])]
+    secrets.refuse([describe_texts("the function, an argument or a variable", texts, hint)])
+    for cid in request.get("artifacts", {}).values():
+        with TemporaryFile() as file, secrets.client.blob(cid, None) as (_, chunks):
+            file.writelines(chunks)
+            with ZipFile(file) as archive:
+                members = (_iter_member(archive, info) for info in archive.infolist())
+                secrets.refuse(Input("an item or an argument", member, hint) for member in members)
+
+
+def _iter_member(archive: ZipFile, info: ZipInfo) -> Iterator[bytes]:
+    with archive.open(info) as member:
+        yield from iter(partial(member.read, CHUNK_BYTES), b"")

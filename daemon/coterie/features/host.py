@@ -40,9 +40,10 @@ from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie_protocols.clock.ops import Register
 from coterie_protocols.effects import StartTask
-from coterie_protocols.names import Cid
+from coterie_protocols.names import Cid, PeerId
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.triggers.registrations import Registration
+from coterie_protocols.workflow.secrets.sealed_secrets import ScopedValues
 
 OpenSaves = Callable[[Run, str, Cid], SavedParts]
 """Takes a task, and the claim under which it saves. A reader has none."""
@@ -106,6 +107,8 @@ class FeatureHost:
     inventory: Inventory
     sign: Callable[[bytes], bytes]
     """Signs a message with this machine's key. Each kind of message needs its own prefix."""
+    open_sealed: Callable[[str, PeerId], ScopedValues]
+    """Decrypts with this machine's key what the given author has sealed. Raises NotARecipient or BadMessage."""
     is_leaving: Callable[[], bool]
     """Returns whether this machine is handing over its files."""
 

@@ -72,6 +72,8 @@ class Scan:
     """What cannot be returned, and what to do about it. Each is one line of valid Unicode."""
     left: dict[str, Path] = field(default_factory=dict[str, Path])
     """The paths of the entries whose names begin with LEFT_PREFIX."""
+    checked: dict[str, str] = field(default_factory=dict[str, str])
+    """The entries that their maker has searched for secrets, each with what it has found, if anything."""
 
     def locate(self, directory: Path, entry: FileEntry) -> Path:
         return self.left.get(entry.name) or directory / entry.name

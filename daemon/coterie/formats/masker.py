@@ -53,9 +53,13 @@ Range = tuple[int, int]
 
 
 class Masker:
-    """Masks the registered values in all of their encodings, and each line of a multi-line value."""
+    """Masks the registered values in all of their encodings, and each line of a multi-line value.
 
-    def __init__(self, values: Iterable[str] = ()) -> None:
+    Lines and encodings with fewer than `chars_min` characters are left alone.
+    """
+
+    def __init__(self, values: Iterable[str] = (), chars_min: int = 1) -> None:
+        self._chars_min = chars_min
         self._pending = deque(values)
         self._lock = Lock()  # jobs also log from threads
         self._indexing: Iterator[None] = iter(())
@@ -105,7 +109,16 @@ class Masker:
         """Return whether `text` contains a secret."""
         if not self._margins and not self._pending:
             return False
-        return bool(self._find_ranges(text))
+        self._index_all()
+        if self._is_full():
+            return bool(text)
+        if self._find_matches(text):
+            return True
+        return _CONTROL.search(text) is not None and bool(self._find_matches(_INVISIBLE.sub("", text)))
+
+    def count_secrets(self, text: str) -> int:
+        """Return the number of places that `mask` would replace."""
+        return len(self._find_ranges(text))
 
     def reveals_secret(self, text: str) -> bool:
         """Return whether `text` contains a secret, other than by chance.
@@ -190,12 +203,12 @@ class Masker:
     def _index_value(self, value: str) -> Iterator[None]:
         """Index all encodings of a value, yielding after each one."""
         prefixes: list[str] = []
-        for text, margin in chain.from_iterable(
-            iter_encodings(_replace_surrogates(part)) for part in _iter_variants(value)
-        ):
+        parts = (_replace_surrogates(part) for part in _iter_variants(value) if len(part) >= self._chars_min)
+        for text, margin in chain.from_iterable(map(iter_encodings, parts)):
             if self._is_full():
                 break
-            prefixes += self._add_encoding(text, margin)
+            if len(text) >= self._chars_min:
+                prefixes += self._add_encoding(text, margin)
             if len(prefixes) >= PREFIXES_MAX:
                 self._add_finder(prefixes)
                 prefixes = []

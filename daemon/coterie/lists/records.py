@@ -85,6 +85,8 @@ class Row(NamedTuple):
 
     left_advice: str = ""
     """If it has failed because it has left files, the options that would fit. No further item then starts."""
+    is_withheld: bool = False
+    """Whether it has failed because its result contains a secret. See `formats/result_guard.py`."""
 
     is_positional: bool = False
     """Whether it is encoded as an array, as in version 1. This is not a field of the encoding.

@@ -30,6 +30,7 @@ from coterie.engine.queue.workspaces import Workspaces
 from coterie.engine.retry import NO_RETRY
 from coterie.engine.steps.executor import Services, StepCall
 from coterie.engine.steps.map import MapConfig, MapExecutor
+from coterie.formats.result_guard import ResultGuard
 from coterie.generated.runner_commands import print_line
 from coterie.generated.runner_socket import FIRST_RUN_VARIABLE, ask_runner
 from coterie.lists.executor.connection import Connection, PilotGone
@@ -64,6 +65,7 @@ class _LaneServer(MapExecutor):
         self._address = address
         self._settings = settings
         self._memory = MemoryLimit(settings["memory"])
+        self._guard = ResultGuard.create(os.environ)
         self._warnings: list[str] = []
 
     async def execute(self, call: StepCall[MapConfig]) -> Any:
@@ -109,7 +111,9 @@ class _LaneServer(MapExecutor):
 
     async def _serve(self, calls: ItemCalls, connection: Connection) -> None:
         exchange = Path(self._settings["exchange"])
-        results = Results(connection, exchange, self._settings["part_bytes"], self._work.temporary, print_line)
+        results = Results(
+            connection, exchange, self._settings["part_bytes"], self._work.temporary, print_line, self._guard
+        )
         for warning in self._warnings:
             connection.send(FromExecutor.NOTICE, topic=warning, text=warning)
         try:

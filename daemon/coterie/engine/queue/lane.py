@@ -168,13 +168,17 @@ class Lane:
     ) -> None:
         row = row._replace(stdout_size=len(output))
         record: Record | None = Record(row, output)
-        if scan.entries or scan.problems or len(output) > INLINE_BYTES_MAX:
+        if scan.entries or scan.problems or len(output) > INLINE_BYTES_MAX or self._has_secret(output):
             row, record = await self._calls.workspaces.current.run(self._collect, row, output, outbox, scan)
         lease.is_over |= record is None
         data = record.data if record else b""
         lease.returned_bytes += len(data)
         fields = {"position": row.position, "has_failed": bool(row.error), "row": record and record.row.to_json()}
         self._connection.send(FromExecutor.ENDED, data, **fields, is_final=True, pause_s=pause_s)
+
+    def _has_secret(self, output: bytes) -> bool:
+        guard = self._results.guard
+        return guard is not None and bool(guard.finder.find([output]))
 
     def _collect(self, row: Row, output: bytes, outbox: Path, scan: Scan) -> tuple[Row, Record | None]:
         """Return the row, and its record unless that has been sent as an archive."""
@@ -185,9 +189,10 @@ class Lane:
         copy = output.decode() if len(output) <= STDOUT_COPY_BYTES_MAX else ""
         results.keep(row._replace(stdout_copy=copy), 0)
         needs_archive = scan.left and not self._left.rules.is_strict  # a client of 0.7.0 overlooks them only there
-        record = None if needs_archive else results.read_small(outbox, scan)
-        if record is None:
-            return results.send_archive(outbox, scan)[0], None
+        with results.check(outbox, scan) as checked:
+            record = None if needs_archive else results.read_small(outbox, checked)
+            if record is None:
+                return results.send_archive(outbox, checked)[0], None
         return record.row, Record(record.row._replace(stdout_copy=""), record.data)
 
 

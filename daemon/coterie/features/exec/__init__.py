@@ -5,7 +5,7 @@ The code is sorted by the process that runs it, and none of these parts imports 
 - `send/` turns the `options` and the local files into an ordinary workflow.
 - `job/` is the program that its jobs run in their sandboxes. It gets the `invocation`.
 - `receive/` follows the run, and delivers its results.
-- `install` and `live/` run in the daemon.
+- `install`, `live/` and `secret_routes` run in the daemon.
 
 A `session` is one use of a `command`, which sends and then receives. The other modules are what the parts share.
 """

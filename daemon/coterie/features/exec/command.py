@@ -53,7 +53,8 @@ _OPTIONS_BY_TASK: Final = {
     "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size", "done", "max_items"),
     "Files": ("outputs", "discard", "include", "exclude", "stdin", "batch_size", "force"),
     "Changes to the project": ("apply", "branch"),
-    "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file", "secret", "secret_file"),
+    "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file"),
+    "Secrets": ("secret", "secret_file", "reveal_secret"),
     "Machines and speed": ("on", "jobs", "rate", "host_rate"),
     "Failures": ("retries", "timeout", "max_failures", "failed", "resume"),
     "Long and repeated runs": ("detach", "state", "name", "cron"),
@@ -121,6 +122,9 @@ class _ExecCommand(click.Command):
 )
 @click.option("--env-file", type=_PATH, multiple=True, metavar="FILE", help="Variables as NAME=value lines.")
 @click.option("--secret-file", type=_PATH, multiple=True, metavar="FILE", help="Secrets as NAME=value lines.")
+@click.option(
+    "--reveal-secret", multiple=True, metavar="NAME", help="Let results contain this secret, for every machine to read."
+)
 @single_option(
     "-j", "--jobs", type=click.IntRange(1), metavar="N", help="Items at a time, in total.  [default: one for each slot]"
 )
@@ -202,7 +206,7 @@ def exec_command(
     "--left",
     type=click.Path(file_okay=False, path_type=Path),
     metavar="DIR",
-    help="Only fetch the files that no option has brought back, with a directory for each item.",
+    help="Only fetch left files and withheld results, with a directory for each item.",
 )
 @click.option("--no-files", is_flag=True, help="Only print. Write no files, and deliver no changes.")
 @single_option("--since", callback=_parse_quantity, metavar="TIME", help="Read all runs of a name in this time: 7d.")

@@ -14,6 +14,7 @@ from coterie.cluster.repair.exchange import RepairClient
 from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.exec.invocation import STEP, name_workflow_file
 from coterie.features.exec.live.service import OFFSET_MAX, STDOUT_SERVICE, LiveOutputService, LiveOutputView
+from coterie.features.exec.secret_routes import add_secret_routes
 from coterie.features.host import FeatureHost
 from coterie.formats.generated_steps import CHECK_NAME
 from coterie.formats.humanize import format_binary_size
@@ -75,6 +76,7 @@ def install(host: FeatureHost) -> None:
     routes = host.extensions.routes
     live_output = LiveOutputService(node, host.streams)
     host.streams.register(STDOUT_SERVICE, live_output.handle_stream)
+    add_secret_routes(host)
     actions = host.extensions.actions
     actions[ENGINE_ACTION] = partial(live_output.run_step, actions[ENGINE_ACTION])
 

@@ -28,13 +28,18 @@ LEFT_FILES: Final = 73
 FAULT_OUTPUT: Final = "fault"
 """The job's output that says why one command fails although it has exited with 0."""
 ADVICE_OUTPUT: Final = "left_advice"
-"""Comes with a fault if that is about left files. Any other is about standard input."""
+"""Comes with a fault if that is about left files or a secret. Any other is about standard input."""
 STDOUT_MEMBER: Final = "stdout/data"
 TRIES_DIR: Final = ".coterie-tries"
 """Has the standard output of one command without state, in a file that is named after the number of the try.
 
 It is in RUNNER_TEMP, where the daemon reads it, and hidden because the command can use that directory too.
 """
+STARTED_FILE: Final = ".coterie-started"
+"""Is created in RUNNER_TEMP before a command with checked secrets starts, so its time tells what that has changed."""
+REVEAL_ADVICE: Final = (
+    "only the submitting machine can read that result; if it is meant to contain the secret, add --reveal-secret NAME"
+)
 REQUIREMENTS_FILE: Final = ".coterie-requirements.txt"
 """In the root of the source tree. Pins with hashes would not fit in the invocation."""
 

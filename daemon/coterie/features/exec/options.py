@@ -87,6 +87,7 @@ class Options:
     discard: tuple[str, ...] = ()
     env_file: tuple[Path, ...] = ()
     secret_file: tuple[Path, ...] = ()
+    reveal_secret: tuple[str, ...] = ()
     no_cache: bool = False
     apply: bool = False
     branch: str | None = None

@@ -27,6 +27,7 @@ from coterie.features.state.orderly_stop import OrderlyStop
 from coterie.features.state.saver import CONTAINERS_HINT, CONTAINERS_PROBLEM, Saver
 from coterie.features.state.saves import hash_json
 from coterie.features.state.snapshots import StateDirectory
+from coterie.formats.checked_secrets import CheckedSecrets
 from coterie.formats.quantities import parse_duration_s
 from coterie.sandbox.hosted_paths import HOSTED_HOME
 from coterie.sandbox.image_programs import has_image_path
@@ -101,7 +102,11 @@ def read_name(call: ActionCall) -> str:
 def create_directory(call: ActionCall, job: RunningJob, path: Path) -> StateDirectory:
     root = call.workspace.root
     names = path.relative_to(root).parts
-    directory = StateDirectory(root, names, trio.from_thread.check_cancelled, is_shared=job.has_containers())
+    checked = CheckedSecrets.read(call.variables)
+    secrets = None if checked is None else checked.create_finder(call.variables)
+    directory = StateDirectory(
+        root, names, trio.from_thread.check_cancelled, is_shared=job.has_containers(), secrets=secrets
+    )
     try:
         directory.create()
     except OSError as error:

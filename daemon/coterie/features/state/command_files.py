@@ -2,7 +2,7 @@
 
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from typing import Final
@@ -12,7 +12,7 @@ from coterie.features.state.contents import IsMapped
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.snapshots import ENTRIES_MAX, STATE_BYTES_MAX, Snapshot, StateDirectory
 from coterie.formats.humanize import format_binary_size
-from coterie.formats.saved_output import PIPE, UNREAD, Marker, name_next_segment
+from coterie.formats.saved_output import PIPE, SEGMENT_BYTES_MAX, UNREAD, Marker, name_next_segment, select_segments
 from coterie.system.directories import open_directory
 from coterie.system.pipes import peek
 from coterie_protocols.errors import BadMessage, UserError
@@ -34,6 +34,8 @@ class CommandFiles:
         self._outputs = outputs
         self._state = state
         self._pipe: int | None = None
+        self._checked_segments = 0
+        """How many of them need not be searched for secrets again."""
 
     def _open_stdout(self) -> AbstractContextManager[int]:
         return open_directory(self._stdout.top, self._stdout.names, creates=True)
@@ -68,7 +70,9 @@ class CommandFiles:
     def take_snapshot(self, is_mapped: IsMapped, database: StateDatabase) -> Snapshot:
         assert self._pipe is not None, "saving starts after the pipe has been opened"
         self._replace_file(UNREAD, peek(self._pipe) or None)
-        parts = [self._stdout.take_snapshot(lambda _: False, database)]
+        if self._stdout.secrets:
+            self._refuse_secrets_in_stdout()
+        parts = [replace(self._stdout, secrets=None).take_snapshot(lambda _: False, database)]
         for directory in self._outputs:
             if os.path.lexists(directory.top.joinpath(*directory.names)):
                 parts.append(directory.take_snapshot(is_mapped, database))
@@ -83,6 +87,21 @@ class CommandFiles:
             raise UserError(f"the state and the output exceed {limits}", "write large results to a volume")
         root = database.put(Block(FORMAT, tuple(bytes.fromhex(part.root) for part in parts)))
         return Snapshot(root.hex(), files, size)
+
+    def _refuse_secrets_in_stdout(self) -> None:
+        """Search the segments as one stream, because a secret can begin in one and end in the next."""
+        with self._open_stdout() as directory:
+            names = os.listdir(directory)
+            segments = select_segments(names)
+            unchecked = [*segments[self._checked_segments :], *[UNREAD] * (UNREAD in names)]
+            self._stdout.refuse_secrets("the command's output", self._read_files(directory, unchecked))
+        self._checked_segments = max(0, len(segments) - 2)  # the last still grows, and can have only a secret's middle
+
+    def _read_files(self, directory: int, names: Sequence[str]) -> Iterator[bytes]:
+        for name in names:
+            self._stdout.checkpoint()
+            with open(os.open(name, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW, dir_fd=directory), "rb") as file:
+                yield file.read(2 * SEGMENT_BYTES_MAX) or b""  # the launcher's last write to it can exceed the limit
 
     def restore(self, snapshot: Snapshot, database: StateDatabase) -> None:
         root = database.get(bytes.fromhex(snapshot.root))

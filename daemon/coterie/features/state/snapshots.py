@@ -8,7 +8,7 @@ import stat
 import struct
 import tempfile
 import time
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +18,10 @@ from coterie.features.state.blocks import DATA_BYTES_MAX, Block, TreeBuilder, co
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.holes import HOLE_SIZES, iter_extents, may_have_holes, store_hole
 from coterie.features.state.stamps import compute_stamp, stamps_mapped_writes
+from coterie.formats.checked_secrets import CHECKED_FILE_BYTES_MAX
+from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import format_binary_size, format_count
+from coterie.formats.secret_finder import SecretFinder
 from coterie.sandbox.removal import remove_path
 from coterie.system.directories import open_directory
 from coterie.system.disk import write_with_reserve
@@ -100,6 +103,8 @@ class StateDirectory:
     is_shared: bool = False
     may_be_mapped: bool = True
     """False if no process writes to its files through memory, so that their stamps show every change."""
+    secrets: SecretFinder | None = None
+    """A snapshot is refused if one of them is in a name, or in a small file that has changed."""
 
     def create(self) -> None:
         """Raise OSError if a part of the path is a link or a file."""
@@ -127,6 +132,7 @@ class StateDirectory:
             for entry in _walk(directory, ()):
                 self.checkpoint()
                 totals.add(entries=1)
+                self.refuse_secrets("the name of a file", [os.fsencode(entry.path)])
                 if stat.S_ISREG(entry.status.st_mode):
                     extents = _list_extents(entry)
                     totals.add_file(entry, extents)
@@ -134,6 +140,7 @@ class StateDirectory:
                     digest = self._store_file(entry, extents, database, is_mapped=may_hide_writes(entry.status.st_ino))
                 elif stat.S_ISLNK(entry.status.st_mode):
                     target = os.fsencode(os.readlink(entry.names[-1], dir_fd=entry.parent))
+                    self.refuse_secrets(entry.path, [target])
                     digest = database.put(_build_item(entry, database.put(Block(target))))
                 else:
                     digest = database.put(_build_item(entry))
@@ -141,6 +148,14 @@ class StateDirectory:
                     digest = _attach_top_mode(digest, os.fstat(directory).st_mode, database)
                 tree.add(digest)
         return Snapshot(tree.finish().hex(), files, totals.size)
+
+    def refuse_secrets(self, subject: str, chunks: Iterable[bytes]) -> None:
+        """Raise UserError. Call it before the content is stored, because other machines copy every save."""
+        if self.secrets and (secret := self.secrets.find(chunks)):
+            raise UserError(
+                f"{escape_name(subject)} contains the secret {secret}",
+                f"if every machine may read it, add --reveal-secret {secret}",
+            )
 
     def _select_unreliable_stamps(self, is_mapped: Callable[[int], bool]) -> Callable[[int], bool]:
         """Return a test for the inodes whose content can change without a new stamp."""
@@ -160,6 +175,8 @@ class StateDirectory:
         content = TreeBuilder(database.put)
         with _open_at(entry.parent, entry.names[-1], os.O_RDONLY) as file:
             _require_unchanged(entry, file)
+            if self.secrets and entry.status.st_size <= CHECKED_FILE_BYTES_MAX:
+                self.refuse_secrets(entry.path, [os.pread(file, CHECKED_FILE_BYTES_MAX, 0)])
             end = 0
             for extent in extents:
                 for link in store_hole(database.put, extent.start - end):

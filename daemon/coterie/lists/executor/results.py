@@ -1,7 +1,8 @@
 """Returns the output of a lane's tries to the pilot: in a record if it is small, and otherwise in an archive."""
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Final
@@ -16,6 +17,7 @@ from coterie.formats.file_archive import (
     add_member,
     describe_unreturned,
 )
+from coterie.formats.result_guard import ResultGuard
 from coterie.lists.executor.connection import Connection
 from coterie.lists.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, FromExecutor
 from coterie.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, Record, Row
@@ -27,8 +29,16 @@ class Results:
     """Collects the tries whose output goes into one archive. The methods raise OSError or PilotGone."""
 
     def __init__(
-        self, connection: Connection, exchange: Path, part_bytes: int, temporary: Path, log: Callable[[str], None]
+        self,
+        connection: Connection,
+        exchange: Path,
+        part_bytes: int,
+        temporary: Path,
+        log: Callable[[str], None],
+        guard: ResultGuard | None = None,
     ) -> None:
+        self.guard = guard
+        self._temporary = temporary
         self._log = log
         self._connection = connection
         self._exchange = exchange
@@ -49,6 +59,23 @@ class Results:
         """Fail the last try."""
         row, offset = self._tries.pop()
         self._tries.append((self._add_problems(row, [error])._replace(left_advice=advice, added=()), offset))
+
+    @contextmanager
+    def check(self, directory: Path, scan: Scan) -> Generator[Scan]:
+        """Yield the files to return. A secret anywhere fails all tries, because they share their files."""
+        added = [line for row, _ in self._tries for line in row.added]
+        leak = self.guard.find_leak(self._read_all_stdout(), directory, scan, added) if self.guard else ""
+        if self.guard is None or not leak:
+            yield scan
+            return
+        self._log(leak)
+        with self.guard.withhold(self._read_all_stdout(), directory, scan, added, self._temporary) as withheld:
+            self._tries = [(_withhold_row(row, leak), 0) for row, _ in self._tries]
+            yield withheld
+
+    def _read_all_stdout(self) -> Iterator[bytes]:
+        for row, offset in self._tries:
+            yield from self._read_stdout(offset, row.stdout_size)
 
     def read_small(self, directory: Path, scan: Scan) -> Record | None:
         """Return the record of the only try, or None if it needs an archive."""
@@ -111,6 +138,11 @@ class Results:
 
     def _send_part(self, path: Path) -> None:
         self._connection.send(FromExecutor.PART, name=path.name)
+
+
+def _withhold_row(row: Row, leak: str) -> Row:
+    error = ". ".join(filter(None, (row.error, leak)))
+    return row._replace(error=error, stdout_size=0, stdout_copy="", added=(), is_withheld=True)
 
 
 def _read_start(path: Path, size: int) -> bytes:

@@ -248,18 +248,25 @@ def test_a_branch_that_lacks_the_ignored_part_of_its_change_fails(project, state
         ('ln -s "$KEY" new', True),
         ('{ head -c 1048570 /dev/zero; echo "$KEY"; } >large', True),
         ("echo more >>from-set-up", True),
+        ('printf %s "$KEY" | base64 >>a', True),
         ("mv known moved; echo more >>moved", False),
         ('echo "$SHORT" >>a', False),
     ],
 )
-def test_a_change_that_adds_a_secret_stays_on_its_machine(project, monkeypatch, script, is_refused) -> None:
+def test_a_change_that_adds_a_secret_is_reported(project, monkeypatch, script, is_refused) -> None:
     monkeypatch.setenv("KEY", "12345678")
     monkeypatch.setenv("SHORT", "1234567")
     shell(project, 'echo "$KEY" >known')
     run = ChangeRun(project, options=("--setup", 'echo "$KEY" >from-set-up'), secrets=("KEY", "SHORT"))
     run.run(script)
-    assert (run.changes == [None]) == is_refused
     assert any("adds the secret KEY" in problem for problem in run.problems) == is_refused
+
+
+def test_a_command_of_release_0_7_returns_no_change_that_adds_a_secret(project, monkeypatch) -> None:
+    monkeypatch.setenv("KEY", "12345678")
+    run = ChangeRun(project, secrets=("KEY",), version=2)
+    run.run('echo "$KEY" >>a')
+    assert run.changes == [None]
 
 
 def forge_change(name: str) -> bytes:

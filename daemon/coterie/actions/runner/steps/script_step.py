@@ -19,6 +19,7 @@ from coterie.actions.runner.steps.skipped_files import split_step
 from coterie.actions.runner.steps.step_context import StepContext, format_section
 from coterie.actions.runner.steps.step_process import open_files, run_process
 from coterie.actions.runner.steps.step_use import JobStepFailed
+from coterie.formats.generated_steps import is_generated_script
 from coterie.sandbox.image_programs import find_image_program
 from coterie.sandbox.isolation.job_processes import JobCommand
 
@@ -57,7 +58,9 @@ async def run_script(step: StepContext) -> None:
     step.job.config.trace.record_program((text, shell or defaults.shell or "", *map(str, step.env.values())))
     env = step.build_variables()
     command = await _prepare_command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
-    await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *format_section("env", step.env)))
+    # Run links show logs, and the variables of a generated step include those of `coterie exec --env`.
+    shown_env = () if is_generated_script(text) else format_section("env", step.env)
+    await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *shown_env))
     cwd = resolve_working_directory(step, directory)
     async with split_step(step) as variables:
         await run_process(step, files, JobCommand(command.argv, {**env, **variables}, cwd), step.output.error)

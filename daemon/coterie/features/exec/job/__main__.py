@@ -41,9 +41,10 @@ def _run_role(arguments: list[str]) -> int:
             seed_outputs(invocation, temporary)
         case ["store"]:
             from coterie.features.exec.job.saved_capture import SavedCapture
-            from coterie.features.exec.job.single import store_output
+            from coterie.features.exec.job.single import create_guard, store_output
 
-            store_output(invocation, temporary, SavedCapture(temporary).list_segments())
+            if leak := store_output(invocation, temporary, SavedCapture(temporary).list_segments(), create_guard()):
+                raise UserError(leak, "its submitter can fetch it with `coterie output RUN --left DIR`")
         case _:
             return _run_single(Launcher(invocation), temporary, output)
     return 0

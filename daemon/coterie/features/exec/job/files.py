@@ -70,7 +70,7 @@ def store_result(invocation: Invocation, temporary: Path, stdout_parts: Sequence
     with create_in_parts(SINGLE_ARTIFACT, "the output", part_bytes, choose_exchange_path, _store_part) as archive:
         stdout = ZipInfo(STDOUT_MEMBER, time.gmtime()[:6])
         stdout.external_attr = (stat.S_IFREG | 0o600) << 16
-        add_member(archive, stdout, _read_all(stdout_parts), sum(part.stat().st_size for part in stdout_parts))
+        add_member(archive, stdout, read_all(stdout_parts), sum(part.stat().st_size for part in stdout_parts))
         stored: set[str] = set()
         for entry in scan.entries:
             try:
@@ -106,7 +106,7 @@ def _store_part(artifact: str, path: Path) -> None:
     ask_runner("store", name=artifact, file=path.name)
 
 
-def _read_all(paths: Sequence[Path]) -> Iterator[bytes]:
+def read_all(paths: Sequence[Path]) -> Iterator[bytes]:
     for path in paths:
         with path.open("rb") as file:
             while chunk := file.read(CHUNK_BYTES):

@@ -10,6 +10,8 @@ from coterie.features.exec.invocation import (
     ADVICE_OUTPUT,
     FAULT_OUTPUT,
     LEFT_FILES,
+    REVEAL_ADVICE,
+    STARTED_FILE,
     TRIES_DIR,
     WARNINGS_OUTPUT,
     Invocation,
@@ -22,6 +24,7 @@ from coterie.features.exec.job.running_command import CHECK_INTERVAL_S
 from coterie.features.exec.job.saved_capture import UNCLEAN_RISK, SavedCapture
 from coterie.features.exec.job.single_files import SingleFiles
 from coterie.features.state.request import SOCKET_VARIABLE
+from coterie.formats.checked_secrets import CHECKED_VARIABLE
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.retry_delays import compute_retry_delay
 from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, Marker
@@ -30,6 +33,7 @@ from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.formats.file_archive import Scan
+    from coterie.formats.result_guard import ResultGuard
 
 _STOPPED: Final = Exit(1, "")
 _MISMATCH: Final = (
@@ -56,10 +60,14 @@ class SingleCommand:
         self._fault: dict[str, str] = {}
         """The outputs that say why it fails although it has exited with 0."""
         self._scan: Scan | None = None
+        self._left: Scan | None = None
+        self._guard = create_guard()
 
     def run(self) -> Exit:
         """Raise UserError or OSError."""
         self._create_outputs()
+        if self._guard is not None:
+            (self._temporary / STARTED_FILE).touch()
         ended = self._run_with_state() if self._invocation.state else self._run_without_state()
         if self._launcher.is_stopping:
             return _STOPPED
@@ -105,9 +113,14 @@ class SingleCommand:
                 return self._launcher.run(self._invocation.arguments, FileCapture(file), stdin, surroundings)
 
         ended = self._set_up_and_run(run_try)
-        if not self._launcher.is_stopping:
-            store_output(self._invocation, self._temporary, [stdout], self._scan)
-        return ended
+        return ended if self._launcher.is_stopping else self._store(ended, [stdout])
+
+    def _store(self, ended: Exit, stdout_parts: Sequence[Path]) -> Exit:
+        leak = store_output(self._invocation, self._temporary, stdout_parts, self._guard, self._scan, self._left)
+        if not leak:
+            return ended
+        self._fault = {FAULT_OUTPUT: leak, ADVICE_OUTPUT: REVEAL_ADVICE}
+        return ended if ended.code and ended.is_own_code else Exit(ended.code or 1, leak)
 
     def _run_with_state(self) -> Exit:
         os.environ.setdefault("PYTHONUNBUFFERED", "1")  # no save has what is still in a program's memory
@@ -119,7 +132,7 @@ class SingleCommand:
             write_outputs(self._output, {CLEAN_EXIT_OUTPUT: "true"})
         if self._launcher.is_stopping:  # the second save must not wait. After a cancellation, the next step stores
             return ended
-        store_output(self._invocation, self._temporary, capture.list_segments())
+        ended = self._store(ended, capture.list_segments())
         if capture.has(Marker.INCOMPLETE):
             raise UserError(
                 "the output is incomplete: the state has continued, but the output that was saved with it is lost",
@@ -153,7 +166,7 @@ class SingleCommand:
             return ended
         if ended.has_left_writer:
             self._warnings.append(LEFTOVER_WARNING)
-        self._scan, left = files.collect(has_succeeded=not ended.code)
+        self._scan, self._left, left = files.collect(has_succeeded=not ended.code)
         if left.notice:
             self._warnings.append(left.notice)
         if probe is not None and probe.was_read():
@@ -181,11 +194,34 @@ class SingleCommand:
         return _STOPPED
 
 
+def create_guard() -> "ResultGuard | None":
+    if CHECKED_VARIABLE not in os.environ:
+        return None
+    from coterie.formats.result_guard import ResultGuard  # slow to import
+
+    return ResultGuard.create(os.environ)
+
+
 def store_output(
-    invocation: Invocation, temporary: Path, stdout_parts: Sequence[Path], scan: "Scan | None" = None
-) -> None:
-    """`scan` replaces the files of the output directories."""
+    invocation: Invocation,
+    temporary: Path,
+    stdout_parts: Sequence[Path],
+    guard: "ResultGuard | None",
+    scan: "Scan | None" = None,
+    left: "Scan | None" = None,
+) -> str:
+    """`scan` replaces the files of the output directories. Return why the result was withheld, or ""."""
+    if guard is not None:
+        from coterie.features.exec.job.single_guard import withhold_if_leaking  # slow to import
+
+        if leak := withhold_if_leaking(guard, invocation, temporary, stdout_parts, scan, left):
+            return leak
+    if left is not None:
+        from coterie.features.exec.job.files import store_left_files  # slow to import
+
+        store_left_files(left)
     if scan or invocation.outputs or any(part.stat().st_size for part in stdout_parts):
         from coterie.features.exec.job.files import store_result  # slow to import
 
         store_result(invocation, temporary, stdout_parts, scan)
+    return ""

@@ -47,8 +47,8 @@ class SingleFiles:
         """The output directories and the state are the caller's."""
         self.place.reset()
 
-    def collect(self, *, has_succeeded: bool) -> "tuple[Scan | None, LeftReport]":
-        """Store the left files. With a change, also return that and the files of the output directories."""
+    def collect(self, *, has_succeeded: bool) -> "tuple[Scan | None, Scan | None, LeftReport]":
+        """Return the change with the files of the output directories if there are changes, and then the left files."""
         set_up, finder, tracker = self._checkout
         scan = None
         if tracker is not None:
@@ -57,11 +57,8 @@ class SingleFiles:
             changed = finder.list_changed(self.place.tree) if has_succeeded else []
         left = finder.find(self.place, changed, self._temporary_files) if has_succeeded else None
         if left is None or not left.files:
-            return scan, LeftReport()
-        from coterie.features.exec.job.files import store_left_files  # slow to import
-        from coterie.formats.file_archive import Scan
+            return scan, None, LeftReport()
+        from coterie.formats.file_archive import Scan  # slow to import
 
         kept = Scan()
-        report = keep(left, kept, self._invocation, set_up, is_list=False)
-        store_left_files(kept)
-        return scan, report
+        return scan, kept, keep(left, kept, self._invocation, set_up, is_list=False)

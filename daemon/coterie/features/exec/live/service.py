@@ -14,6 +14,7 @@ from coterie.actions.runner.jobs.feature_actions import FeatureAction, RunningJo
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.live.job_files import Piece, read_piece
 from coterie.features.maps.progress import receive_message
+from coterie.formats.checked_secrets import CheckedSecrets
 from coterie.node.interface import Node
 from coterie.node.ports.network import MemberStreams, Unreachable
 from coterie.sandbox.workspace import Workspace
@@ -52,18 +53,30 @@ class _Request:
     offset: Annotated[int, Field(ge=0, le=OFFSET_MAX)]
 
 
+@dataclass(frozen=True, slots=True)
+class _Command:
+    workspace: Workspace
+    secrets: CheckedSecrets | None
+
+    def is_readable_by(self, member: PeerId) -> bool:
+        return self.secrets is None or member == self.secrets.submitter
+
+
 _REQUEST: Final = TypeAdapter(_Request)
 _NOTHING: Final = LiveOutputView("", "")
 
 
 class LiveOutputService:
-    """Every member may read the output, as it may fetch the artifact that will contain it."""
+    """Every member may read the output, as it may fetch the artifact that will contain it.
+
+    If the command's secrets are checked, only its submitter may, because the output can turn out to contain one.
+    """
 
     def __init__(self, node: Node, streams: MemberStreams) -> None:
         self._node = node
         self._streams = streams
-        self._workspaces: dict[Cid, Workspace] = {}
-        """Those of the commands that run on this machine, by claim."""
+        self._commands: dict[Cid, _Command] = {}
+        """Those that run on this machine, by claim."""
         self._requests = trio.CapacityLimiter(CONCURRENT_REQUESTS_MAX)
         self._reads = trio.CapacityLimiter(CONCURRENT_READS_MAX)
 
@@ -71,8 +84,8 @@ class LiveOutputService:
         """Run the step that precedes the command in the workflows of every release, and note the job's workspace."""
         claim = job.attempt.claim
         if job.attempt.task == STEP:
-            self._workspaces[claim] = call.workspace
-            job.cleanup.callback(self._workspaces.pop, claim, None)
+            self._commands[claim] = _Command(call.workspace, CheckedSecrets.read(call.variables))
+            job.cleanup.callback(self._commands.pop, claim, None)
         await engine_step(call, job)
 
     async def read(self, run: Run, offset: int) -> LiveOutputView:
@@ -81,21 +94,21 @@ class LiveOutputService:
             return _NOTHING
         request = _Request(claim.cid, offset)
         if claim.author == self._node.me:
-            piece = await self._read_here(request)
+            piece = await self._read_here(self._node.me, request)
         else:
             piece = await self._ask(claim.author, request)
         if piece is None:
             return _NOTHING
         return LiveOutputView(f"{claim.cid}/{piece.try_number}", b64encode(piece.data).decode())
 
-    async def _read_here(self, request: _Request) -> Piece | None:
-        workspace = self._workspaces.get(request.claim)
-        if workspace is None:
+    async def _read_here(self, reader: PeerId, request: _Request) -> Piece | None:
+        command = self._commands.get(request.claim)
+        if command is None or not command.is_readable_by(reader):
             return None
         piece = await trio.to_thread.run_sync(
-            read_piece, workspace, request.offset, limiter=self._reads, abandon_on_cancel=True
+            read_piece, command.workspace, request.offset, limiter=self._reads, abandon_on_cancel=True
         )
-        if request.claim not in self._workspaces:  # the next job may already have had the same directory
+        if request.claim not in self._commands:  # the next job may already have had the same directory
             return None
         return piece
 
@@ -116,7 +129,7 @@ class LiveOutputService:
     async def handle_stream(self, member: PeerId, stream: trio.abc.HalfCloseableStream) -> None:
         try:
             with trio.fail_after(EXCHANGE_S_MAX):
-                piece = await self._read_here(_REQUEST.validate_json(await receive_message(stream)))
+                piece = await self._read_here(member, _REQUEST.validate_json(await receive_message(stream)))
                 if piece is not None:
                     await stream.send_all(_TRY_NUMBER.pack(piece.try_number) + piece.data)
                 await stream.send_eof()

@@ -18,8 +18,10 @@ from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.local_files import LocalFiles
 from coterie.features.exec.receive.shortened_lists import print_some
+from coterie.features.exec.receive.withheld import iter_withheld_files
 from coterie.formats.file_archive import LEFT_PREFIX, FileEntry, iter_entries
 from coterie.formats.humanize import format_count, format_names
+from coterie.formats.result_guard import WITHHELD_NAME
 from coterie.lists.reading import ListReader, OutputReader
 from coterie.lists.tallies import number_item
 from coterie_protocols.errors import NotFound
@@ -40,9 +42,8 @@ def fetch_left_files(client: Client, run: "RunDocument", target: Path, scratch: 
     count = 0
     with delivery.open():
         for directory, (entry, content) in _iter_files(delivery, run):
-            if entry.name.startswith(LEFT_PREFIX):
-                name = f"{target.name}/{directory}{entry.name.removeprefix(LEFT_PREFIX)}"
-                files.write(replace(entry, name=name), content, 1)
+            for kept, kept_content in _iter_kept(delivery, entry, content):
+                files.write(replace(kept, name=f"{target.name}/{directory}{kept.name}"), kept_content, 1)
                 count += 1
     if not count:
         raise NotFound("the run has kept no such files", "omit --left to get its output")
@@ -55,6 +56,13 @@ def fetch_left_files(client: Client, run: "RunDocument", target: Path, scratch: 
         return 1
     print_success(f"wrote {format_count(count, 'file')} to {target}")
     return 0
+
+
+def _iter_kept(delivery: Delivery, entry: FileEntry, content: IO[bytes]) -> Iterator[_File]:
+    if entry.name == LEFT_PREFIX + WITHHELD_NAME:
+        yield from iter_withheld_files(delivery.client, content, delivery.scratch)
+    elif entry.name.startswith(LEFT_PREFIX):
+        yield replace(entry, name=entry.name.removeprefix(LEFT_PREFIX)), content
 
 
 def _iter_files(delivery: Delivery, run: "RunDocument") -> Iterator[tuple[str, _File]]:

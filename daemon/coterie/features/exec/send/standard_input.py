@@ -4,8 +4,10 @@ import os
 import select
 import stat
 import sys
+from collections import deque
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING
 
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
@@ -18,22 +20,23 @@ from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecLimitsDocument
+    from coterie.features.exec.send.secrets import SecretChecks
 
 
-def upload_stdin(client: Client, scratch: Path) -> dict[str, str]:
+def upload_stdin(client: Client, scratch: Path, checks: "SecretChecks | None" = None) -> dict[str, str]:
     """Read standard input to its end, and return the CID of each artifact. Raise UserError or OSError."""
     if sys.__stdin__ is None:
         raise UserError("--stdin has nothing to send, because standard input is closed", "redirect it from a file")
     limits: ExecLimitsDocument = client.get("/v1/exec/limits")
     artifacts: dict[str, str] = {}
     # The input can take hours, so all of it is read first: the daemon does not keep blobs that no run has.
-    for name, path in _pack_stdin(limits["blob_bytes_max"], scratch).items():
+    for name, path in _pack_stdin(limits["blob_bytes_max"], scratch, checks).items():
         artifacts[name] = client.put_blob(path, "/v1/exec/inputs")["cid"]
         path.unlink()
     return artifacts
 
 
-def _pack_stdin(part_bytes: int, scratch: Path) -> dict[str, Path]:
+def _pack_stdin(part_bytes: int, scratch: Path, checks: "SecretChecks | None") -> dict[str, Path]:
     subject = "standard input"
     require_room(subject, _count_waiting(), part_bytes)
     if os.isatty(0):
@@ -45,9 +48,17 @@ def _pack_stdin(part_bytes: int, scratch: Path) -> dict[str, Path]:
         ) as archive,
         archive.open(STDIN_MEMBER, "w", force_zip64=True) as member,
     ):
-        while chunk := os.read(0, CHUNK_BYTES):
-            member.write(chunk)
+        copied = _copy_stdin(member)
+        if checks:
+            checks.refuse_in_stream(subject, copied)
+        deque(copied, maxlen=0)  # the check reads nothing if no secret is long enough
     return parts
+
+
+def _copy_stdin(copy: IO[bytes]) -> Iterator[bytes]:
+    while chunk := os.read(0, CHUNK_BYTES):
+        copy.write(chunk)
+        yield chunk
 
 
 def has_unsent_input(options: Options) -> bool:

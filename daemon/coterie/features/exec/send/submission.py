@@ -46,9 +46,11 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 
 if TYPE_CHECKING:
     from coterie.features.exec.local.done_file import DoneFile
+    from coterie.features.exec.send.items import Items
     from coterie.features.exec.send.lists.inputs import InputPacker
     from coterie.features.exec.send.lists.unfinished import Unfinished
     from coterie.features.exec.send.output_seed import OutputSeed
+    from coterie.features.exec.send.secrets import SecretChecks
     from coterie.lists.pilots import Fleet
     from coterie.lists.plan import Plan
 
@@ -96,18 +98,21 @@ class Submission:
         self._included = self._tree.match_included(options.include, optional)
         if options.host_rate:
             warn_about_missing_hosts(self.items)
+        self._checks = _check_secrets(client, options, self.items)
+        secrets = self._checks.secrets if self._checks else None
+        self._secret_fields = secrets.request_fields if secrets else {}
         self._unfinished = self._select_unfinished()
-        secrets, self._secret_fields = _read_secrets(client, options)
         project = "" if options.no_cache else name_project(self._tree.root)
         submitter = Submitter.describe(self._tree.root, has_set_up=bool(options.setup))
         self._builder = WorkflowBuilder(
-            self._build_invocation(secrets),
+            self._build_invocation(secrets.unrevealed if secrets else ()),
             labels,
-            secrets,
+            secrets.names if secrets else (),
             options.name or "",
             _read_crons(options),
             project,
             submitter,
+            secrets.build_job_variables() if secrets else {},
         )
 
     def _select_output_seed(self) -> "OutputSeed | None":
@@ -197,7 +202,7 @@ class Submission:
             self._pack_source()
             text = self._upload_seed()
         if self._options.stdin:
-            self._uploads.artifacts.update(upload_stdin(self._client, self._uploads.scratch))
+            self._uploads.artifacts.update(upload_stdin(self._client, self._uploads.scratch, self._checks))
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
         git |= RunMetadata(kind="list" if self._options.has_items else "command")
         if not self._options.cron:
@@ -267,6 +272,9 @@ class Submission:
         in_tree = self._tree.pack_source(self._uploads.source, added, removed, self._uploads.blob_bytes_max)
         self._files.require_free_names(self._tree.packed, self._tree.omitted)
         refuse_missing_files(options, self._tree, self._template, self.items, set(removed))
+        if self._checks:
+            self._checks.refuse_in_files(self._tree.root / name for name in self._tree.packed)
+            self._checks.refuse_in_files(Path(self._files.locate(name)).resolve() for name in self._files.names)
         self._send_attributes()
         if self._requirements is not None:
             append_to_source(self._uploads.source, [(REQUIREMENTS_FILE, "\n".join(self._requirements).encode())])
@@ -286,9 +294,13 @@ class Submission:
 
     def _upload_seed(self) -> str:
         """Return the workflow."""
-        if self._output_seed and self._output_seed.members:
-            self._output_seed.upload(self._uploads)
+        members = self._output_seed.members if self._output_seed else []
         state = self._options.state
+        if self._checks:
+            self._checks.refuse_in_seed(member.path for member in members)
+            self._checks.refuse_in_seed(Path(state).absolute().rglob("*") if state else ())
+        if self._output_seed and members:
+            self._output_seed.upload(self._uploads)
         if not state:
             return self._builder.build_single("", has_seed=False)
         directory = Path(state)
@@ -330,19 +342,11 @@ def _read_crons(options: Options) -> Sequence[str]:
     return parse_schedule({"cron": options.cron}).crons
 
 
-def _read_secrets(client: Client, options: Options) -> tuple[list[str], dict[str, object]]:
-    """Return the names of the variables, and the request's fields. A secret that is stored needs no value."""
-    if not options.secret and not options.secret_file:
-        return [], {}
-    from coterie.cli.workflow.secret_options import read_dotenv, read_value_options
-    from coterie.client.stored_values import filter_by_repository
-    from coterie.source.git.repository_names import find_repository_names
+def _check_secrets(client: Client, options: Options, items: "Items") -> "SecretChecks | None":
+    if not (options.secret or options.secret_file or options.reveal_secret):
+        return None
+    from coterie.features.exec.send.secrets import SecretChecks  # slow to import
 
-    repositories = find_repository_names(Path.cwd())
-    entries = filter_by_repository(client.list_values("secret")["values"], repositories)
-    stored = {entry["name"] for entry in entries if not entry["environment"]}
-    supplied = [text for text in options.secret if text in os.environ or text.upper() not in stored]
-    values = read_value_options(supplied, options.secret_file, (), ()).secrets
-    names = [name for path in options.secret_file for name in read_dotenv(path)]
-    names += (text.partition("=")[0] for text in options.secret)
-    return list(dict.fromkeys(names)), {"secrets": dict(values), "repositories": repositories}
+    checks = SecretChecks(client, options)
+    checks.refuse_in_command(items)
+    return checks

@@ -2,8 +2,8 @@
 
 import json
 import shlex
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from coterie.features.exec.invocation import (
@@ -55,6 +55,7 @@ class WorkflowBuilder:
     """Empty if the jobs get no lasting `~/.cache`."""
     submitter: Submitter | None = None
     """Unknown in a schedule that was converted from batches."""
+    job_variables: Mapping[str, str] = field(default_factory=dict[str, str])
 
     def build_single(self, state: str, has_seed: bool) -> str:
         """`state` is relative to the source tree."""
@@ -68,6 +69,7 @@ class WorkflowBuilder:
         steps.append(self.build_command("single"))
         if state:
             store = self._build_step("Store the output so far", "store")
+            store["env"] = self._secret_variables | store["env"]
             steps.append({**store, "if": "cancelled() && steps.state.outcome == 'success'"})
         outputs = ("exit_code", WARNINGS_OUTPUT, FAULT_OUTPUT, ADVICE_OUTPUT, CLEAN_EXIT_OUTPUT)
         return self.encode({STEP: self.build_job(steps, *outputs)})
@@ -82,7 +84,14 @@ class WorkflowBuilder:
         names = [name for name in invocation.outputs if not is_within(name, [invocation.state])]
         inputs[OUTPUTS_INPUT] = escape_expressions(json.dumps([f"{invocation.directory}/{name}" for name in names]))
         inputs[SAVE_AFTER_STOP] = "true"
-        return {"id": "state", "uses": f"{STATE_ACTION}@v1", "with": inputs}
+        step: Document = {"id": "state", "uses": f"{STATE_ACTION}@v1", "with": inputs}
+        if self.secrets:  # it searches each save for them
+            step["env"] = self._secret_variables
+        return step
+
+    @property
+    def _secret_variables(self) -> dict[str, str]:
+        return {name: "${{ secrets." + name + " }}" for name in self.secrets}
 
     @property
     def _title(self) -> str:
@@ -97,11 +106,10 @@ class WorkflowBuilder:
 
     def build_command(self, role: str) -> Document:
         step = self._build_step(self._title, role)
-        secrets = {name: "${{ secrets." + name + " }}" for name in self.secrets}
-        return {**step, "id": "step", "env": secrets | step["env"]}
+        return {**step, "id": "step", "env": self._secret_variables | step["env"]}
 
     def build_job(self, steps: list[object], *outputs: str) -> Document:
-        env = {PROJECT_VARIABLE: self.project}
+        env = {PROJECT_VARIABLE: self.project, **self.job_variables}
         if self.submitter:
             env[SUBMITTER_VARIABLE] = self.submitter.encode()
         return {

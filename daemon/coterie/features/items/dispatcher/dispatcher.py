@@ -258,7 +258,7 @@ class Dispatcher:
             has_added=bool(lines),
             added_start=added_start,
             is_added=row.position >= plan.total - plan.pending,
-            is_final=is_final and not row.left_advice,  # with other options, it must run again
+            is_final=is_final and not (row.left_advice or row.is_withheld),  # with other options, it must run again
             shift=item.shift,
             key=item.key,
         )

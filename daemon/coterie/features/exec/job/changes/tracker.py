@@ -6,8 +6,9 @@ differs from the clean tree. Its old version is the submitted one, because only 
 
 import os
 import shutil
+from collections import Counter
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 from zipfile import ZipFile
 
 from coterie.features.exec.changes.change import (
@@ -29,8 +30,8 @@ from coterie.tries.left_files import LeftFileFinder
 from coterie.tries.tree import Differences, Tree
 from coterie_protocols.errors import UserError
 
-SECRET_CHARS_MIN: Final = 8
-"""A shorter value is likely to occur by chance."""
+if TYPE_CHECKING:
+    from coterie.formats.secret_finder import SecretFinder
 
 
 class ItemInput(NamedTuple):
@@ -58,8 +59,11 @@ class ChangeTracker:
         self.clean = self._submitted
         outputs = (os.path.normpath(f"{invocation.directory}/{name}") for name in invocation.outputs)
         self._skipped = tuple(f"{name}/" for name in (*outputs, *[".git"] * invocation.has_repository))
-        values = {name: os.environ.get(name, "").strip() for name in invocation.secrets}
-        self._secrets = {name: os.fsencode(value) for name, value in values.items() if len(value) >= SECRET_CHARS_MIN}
+        self._secrets: SecretFinder | None = None
+        if invocation.secrets:
+            from coterie.formats import secret_finder  # slow to import
+
+            self._secrets = secret_finder.SecretFinder({name: os.environ.get(name, "") for name in invocation.secrets})
 
     def finish_set_up(self, finder: LeftFileFinder) -> None:
         self._finder = finder
@@ -83,16 +87,15 @@ class ChangeTracker:
         try:
             change, left = self._find_change(tree, item)
             if any(change):
-                self._refuse_secrets(change, tree.top, item)
+                leak = scan.checked[CHANGE_FILE] = self._find_leak(change, tree.top, item)
+                if leak and not self._invocation.is_strict:  # it names no machine for which to seal the change
+                    raise UserError(leak)
                 scan.entries.append(self._write(change, tree.top, item, directory / CHANGE_FILE))
         except (UserError, OSError) as error:
             scan.problems.append(escape_name(f"its change was not returned: {error}"))
-        return scan, [name for name in left if not self._has_secret(tree.top, name)]
-
-    def _has_secret(self, top: Path, name: str) -> bool:
-        path = find_file(top, name)
-        is_in_content = path is not None and any(_count(value, path) for value in self._secrets.values())
-        return is_in_content or bool(self._find_secret_in(name))
+        if self._secrets and not self._invocation.is_strict:
+            left = [name for name in left if not _count_secrets(self._secrets, find_file(tree.top, name), name)]
+        return scan, left
 
     def _write(self, change: Change, top: Path, item: ItemInput | None, path: Path) -> FileEntry:
         draft = self._storage / f"change-{os.urandom(8).hex()}"
@@ -169,34 +172,29 @@ class ChangeTracker:
         is_sibling = os.path.dirname(name) == os.path.dirname(item.name)
         return name == item.name or (is_sibling and name.startswith(f"{stem}."))
 
-    def _find_secret_in(self, name: str) -> str:
-        return next((secret for secret, value in self._secrets.items() if value in os.fsencode(name)), "")
-
-    def _refuse_secrets(self, change: Change, top: Path, item: ItemInput | None) -> None:
-        """A value that the submitted files already had can stay or move."""
+    def _find_leak(self, change: Change, top: Path, item: ItemInput | None) -> str:
+        """Return which secret the change adds, and where. A value that the submitted files had can stay or move."""
+        if not self._secrets:
+            return ""
         new_names = (*(entry.name for entry in change.entries if entry.old is None), *change.made_directories)
-        if secret := next(filter(None, map(self._find_secret_in, new_names)), ""):
-            raise UserError(f"it adds the secret {secret} to the name of a file")
-        for secret, value in self._secrets.items():
-            added = {entry.name: _count(value, top / entry.name) for entry in change.entries if entry.new is not None}
-            if not any(added.values()):
-                continue
-            for entry in change.entries:
-                if (old := self._find_old(entry.name, item)) is not None:
-                    added[entry.name] = added.get(entry.name, 0) - _count(value, old)
-            if sum(added.values()) > 0:
-                raise UserError(f"it adds the secret {secret} to {max(added, key=added.__getitem__)}")
+        if secret := self._secrets.find_in_text("\n".join(new_names)):
+            return f"it adds the secret {secret} to the name of a file"
+        added = {entry.name: _count_secrets(self._secrets, find_file(top, entry.name)) for entry in change.entries}
+        if not any(added.values()):
+            return ""
+        total = Counter[str]()
+        for name, counts in added.items():
+            counts.subtract(_count_secrets(self._secrets, self._find_old(name, item)))
+            total.update(counts)
+        secret, count = total.most_common(1)[0]
+        if count <= 0:
+            return ""
+        return escape_name(f"it adds the secret {secret} to {max(added, key=lambda name: added[name][secret])}")
 
 
 def _find_input(name: str, item: ItemInput | None) -> Path | None:
     return item.original if item is not None and item.name == name else None
 
 
-def _count(value: bytes, path: Path) -> int:
-    count = 0
-    tail = b""
-    for chunk in iter_content(path):
-        window = tail + chunk
-        count += window.count(value)
-        tail = window[1 - len(value) :]
-    return count
+def _count_secrets(secrets: "SecretFinder", path: Path | None, name: str = "") -> Counter[str]:
+    return secrets.count([os.fsencode(name)]) + secrets.count(() if path is None else iter_content(path))

@@ -23,6 +23,7 @@ from coterie.features.exec.placeholders import Template
 from coterie.features.items.ledger.leases import Step
 from coterie.formats.file_archive import Scan
 from coterie.formats.item_logs import format_failure, format_heading, format_label
+from coterie.formats.result_guard import ResultGuard
 from coterie.lists.executor.connection import Connection, PilotGone
 from coterie.lists.executor.memory_watch import POLL_INTERVAL_S, MemoryWatch
 from coterie.lists.executor.results import Results
@@ -50,6 +51,7 @@ class Shared:
     exchange: Path
     part_bytes: int
     temporary: Path
+    guard: ResultGuard | None
     halts: list[float] = field(default_factory=lambda: [-inf])
     """When tries have left files. The leases of that time start no further try."""
 
@@ -78,7 +80,9 @@ class Lane:
         self._launcher = shared.launcher
         self._invocation = shared.launcher.invocation
         self._connection = connection
-        self._results = Results(connection, shared.exchange, shared.part_bytes, shared.temporary, write_log)
+        self._results = Results(
+            connection, shared.exchange, shared.part_bytes, shared.temporary, write_log, shared.guard
+        )
         self._storage = Path(tempfile.mkdtemp(dir=shared.temporary, prefix=".coterie-lane-"))
         self._requests = Requests(self._storage, can_add=self._invocation.can_add)
         self._topics: set[str] = set()
@@ -111,7 +115,8 @@ class Lane:
         if lease.request["step"] == Step.OPEN_GROUP:
             self._begin_result()
         if lease.request["step"] == Step.CLOSE_GROUP:
-            self._results.send_archive(self._files.directory, self._collect(has_succeeded=True))
+            with self._results.check(self._files.directory, self._collect(has_succeeded=True)) as scan:
+                self._results.send_archive(self._files.directory, scan)
         with closing(LeaseInputs(self._connection, lease.items, self._storage)) as inputs:
             for attempt, item in zip(lease.request["tries"], lease.items, strict=True):
                 if lease.is_over or lease.started_at < self._shared.halts[-1]:
@@ -232,15 +237,15 @@ class Lane:
             self._results.keep(row, offset)
         if is_result and not lease.is_grouped:
             directory = self._files.directory
-            scan = self._collect(has_succeeded=not row.error)
-            if self._invocation.is_strict or not scan.left:  # a client of 0.7.0 overlooks them only in an archive
-                record = self._results.read_small(directory, scan)
-            row = record.row if record else self._results.send_archive(directory, scan)[0]
+            with self._results.check(directory, self._collect(has_succeeded=not row.error)) as scan:
+                if self._invocation.is_strict or not scan.left:  # a client of 0.7.0 overlooks them only in an archive
+                    record = self._results.read_small(directory, scan)
+                row = record.row if record else self._results.send_archive(directory, scan)[0]
             lease.is_over |= record is None
         data = record.data if record else b""
         lease.returned_bytes += len(data)
         lease.is_over |= bool(row.error) and lease.request["stops_at_failure"]
-        retry = retry._replace(is_final=True) if row.left_advice else retry
+        retry = retry._replace(is_final=True) if row.left_advice or row.is_withheld else retry
         fields = {"position": row.position, "has_failed": bool(row.error), "row": record and record.row.to_json()}
         self._connection.send(FromExecutor.ENDED, data, **fields, **retry._asdict())
 

@@ -17,6 +17,7 @@ from coterie.features.exec.job.launcher import Launcher
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.formats.file_archive import escape_name, scan_outputs
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
+from coterie.formats.result_guard import ResultGuard
 from coterie.lists.executor.connection import Connection, PilotGone
 from coterie.lists.executor.memory_watch import MemoryWatch
 from coterie.lists.executor.thread_limits import limit_threads
@@ -30,6 +31,7 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     settings = json.loads(os.environ.pop(SETTINGS_VARIABLE))
     control = Connection(address)
     home = Path(os.environ["HOME"])
+    guard = ResultGuard.create(os.environ)
     launcher = Launcher(invocation)
     launcher.prepare()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -50,7 +52,7 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
         template = Template(invocation.arguments, _get_item_kind(invocation), invocation.aliases)
         memory = MemoryWatch(settings["memory"])
         exchange = Path(settings["exchange"])
-        shared = Shared(launcher, template, trees, checkout, memory, exchange, settings["part_bytes"], temporary)
+        shared = Shared(launcher, template, trees, checkout, memory, exchange, settings["part_bytes"], temporary, guard)
         while True:
             control.receive()
             lanes.append(Lane(shared, Connection(address)))

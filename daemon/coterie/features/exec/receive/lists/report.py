@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.lists import format_errors, format_result
 from coterie.cli.render.output import colorize, print_message, print_success
+from coterie.features.exec.invocation import REVEAL_ADVICE
 from coterie.features.exec.receive.outcome import format_output, print_left_hints
 from coterie.features.exec.receive.shortened_lists import print_some
 from coterie.formats.file_archive import escape_name
@@ -35,6 +36,7 @@ class FailureReport:
         self.count = 0
         self.left_advice = ""
         """That of the first item which has left files."""
+        self._has_withheld = False
         self._noisy_count = 0
         """The successful items that have written to standard error."""
         self._noisy_example = ""
@@ -54,6 +56,7 @@ class FailureReport:
         self._has_failed[row.position] = 1
         self.count += 1
         self.left_advice = self.left_advice or row.left_advice
+        self._has_withheld |= row.is_withheld
         item = escape_name(row.item)[:TEXT_CHARS_MAX]
         count_failure(self._errors, row, NamedItem(row.number, item))
         if stdout is not None and row.stdout_size:
@@ -84,6 +87,9 @@ class FailureReport:
         print_message(f"for the log: coterie logs {self._run[:RUN_CHARS_SHOWN]}{' --log-failed' * bool(self.count)}")
         if self.left_advice:
             print_left_hints(self._run, self.left_advice)
+        elif self._has_withheld:
+            print_left_hints(self._run, REVEAL_ADVICE)
+            print_message(f"to retry: {self._retry}")
         else:
             print_message(f"to retry: {self._retry}")
         if run["status"] == "success":
