@@ -1,5 +1,6 @@
 """The secrets of a command or a map, and the refusal to submit anything else that contains their values."""
 
+import hashlib
 import os
 import stat
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
@@ -12,7 +13,6 @@ from coterie.client.calls.client import Client
 from coterie.formats.checked_secrets import CHECKED_FILE_BYTES_MAX, CHECKED_VARIABLE, CheckedSecrets
 from coterie.formats.file_archive import escape_name
 from coterie.formats.secret_finder import WINDOW_BYTES, SecretFinder, iter_texts
-from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.git.git_command import GIT_S_MAX, query_git
 from coterie_protocols.errors import UserError
 
@@ -115,10 +115,16 @@ def describe_texts(subject: str, texts: Iterable[str], hint: str) -> Input:
 
 
 def _iter_uncommitted_files(paths: Iterable[Path], hint: str) -> Iterator[Input]:
-    """Yield the small ones. Those that are as they were committed are in the repository, whatever is done here."""
-    committed = CommittedFiles()
+    """Yield the small ones. Hashing skips most committed files, and sees the edits that `git status` may hide."""
+    listing = query_git(Path.cwd(), "ls-tree", "-r", "--full-tree", "-z", "HEAD", timeout_s=GIT_S_MAX)
+    entries = (line.partition("\t") for line in listing.split("\0")[:-1])
+    committed = {(metadata.split()[2], os.path.basename(name)) for metadata, _, name in entries}
     for path in paths:
         status = path.lstat()
-        if stat.S_ISREG(status.st_mode) and status.st_size <= CHECKED_FILE_BYTES_MAX and not committed.contains(path):
+        if not stat.S_ISREG(status.st_mode) or status.st_size > CHECKED_FILE_BYTES_MAX:
+            continue
+        content = path.read_bytes()
+        blob = hashlib.sha1(b"blob %d\0%b" % (len(content), content), usedforsecurity=False).hexdigest()
+        if (blob, path.name) not in committed:
             name = os.path.relpath(path)
-            yield Input(escape_name(name), [os.fsencode(name), b"\n", path.read_bytes()], hint, path)
+            yield Input(escape_name(name), [os.fsencode(name), b"\n", content], hint, path)

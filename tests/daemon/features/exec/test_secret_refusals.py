@@ -2,7 +2,9 @@
 
 import base64
 import json
+import os
 import shlex
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -90,6 +92,20 @@ def test_only_the_credentials_in_a_file_of_secrets_are_checked(project) -> None:
     assert json.loads(job["env"][CHECKED_VARIABLE])["names"] == ["api_token", "DB"]
     with pytest.raises(UserError, match="the command contains the secret DB"):
         submit("--secret-file .env psql postgres://ann:pw@localhost/shop")
+
+
+def test_variables_and_secrets_can_come_from_pipes() -> None:
+    with ExitStack() as stack:
+        paths = []
+        for line in (b"COLOR=red", b"API_KEY=piped-value"):
+            read_end, write_end = os.pipe()
+            stack.callback(os.close, read_end)
+            with open(write_end, "wb") as pipe:
+                pipe.write(line)
+            paths.append(f"/dev/fd/{read_end}")
+        env = submit(f"--env-file {paths[0]} --secret-file {paths[1]} true").jobs["command"]["steps"][-1]["env"]
+    assert "API_KEY" in env
+    assert json.loads(env["COTERIE_EXEC"])["env"] == {"COLOR": "red"}
 
 
 def test_only_a_secret_of_the_command_can_be_revealed() -> None:

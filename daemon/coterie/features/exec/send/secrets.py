@@ -1,13 +1,12 @@
 """Reads the secrets of a command, and refuses it if another of its inputs contains one."""
 
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from coterie.cli.workflow.job_options import read_environment
 from coterie.cli.workflow.secret_options import read_dotenv, read_value_options
 from coterie.client.calls.client import Client
 from coterie.client.run_secrets import Input, RunSecrets, describe_texts
@@ -29,8 +28,9 @@ def _read_secrets(client: Client, options: Options) -> RunSecrets:
     entries = filter_by_repository(client.list_values("secret")["values"], repositories)
     stored = {entry["name"] for entry in entries if not entry["environment"]}
     supplied = [text for text in options.secret if text in os.environ or text.upper() not in stored]
-    values = read_value_options(supplied, options.secret_file, (), ()).secrets
-    in_files = [name for path in options.secret_file for name in read_dotenv(path)]
+    in_files = {name: value for path in options.secret_file for name, value in read_dotenv(path).items()}
+    assignments = [f"{name}={value}" for name, value in in_files.items()]  # a pipe can be read only once
+    values = read_value_options([*assignments, *supplied], (), (), ()).secrets
     named = [text.partition("=")[0] for text in options.secret]
     names = list(dict.fromkeys((*in_files, *named)))
     checked = [name for name in names if name in named or is_credential(name, values[name.upper()])]
@@ -44,10 +44,9 @@ class SecretChecks:
         self._options = options
         self.secrets = _read_secrets(client, options)
 
-    def refuse_in_command(self, items: Items) -> None:
+    def refuse_in_command(self, items: Items, variables: Mapping[str, str]) -> None:
         """These texts reach titles, logs and commit messages, so that even a revealed secret must not be in them."""
         options = self._options
-        variables = read_environment(options.env, options.env_file)
         names = (options.name, options.branch, options.state, *options.outputs, *options.include, *options.discard)
         self.secrets.refuse(
             [

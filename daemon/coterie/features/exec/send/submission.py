@@ -1,7 +1,7 @@
 """Uploads the files of a command, and builds the request that submits or registers it."""
 
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -98,7 +98,8 @@ class Submission:
         self._included = self._tree.match_included(options.include, optional)
         if options.host_rate:
             warn_about_missing_hosts(self.items)
-        self._checks = _check_secrets(client, options, self.items)
+        self._env = read_environment(options.env, options.env_file)
+        self._checks = _check_secrets(client, options, self.items, self._env)
         secrets = self._checks.secrets if self._checks else None
         self._secret_fields = secrets.request_fields if secrets else {}
         self._unfinished = self._select_unfinished()
@@ -162,13 +163,12 @@ class Submission:
 
     def _build_invocation(self, secrets: Sequence[str]) -> Invocation:
         options = self._options
-        env = read_environment(options.env, options.env_file)
-        if "" in env:
+        if "" in self._env:
             raise UserError("--env has no name", "use --env NAME=value")
         return Invocation(
             arguments=self._arguments,
             directory=self._tree.to_name("."),
-            env=env,
+            env=self._env,
             setup=options.setup or "",
             outputs=tuple(map(name_output, options.outputs)),
             retries=options.retries,
@@ -342,11 +342,11 @@ def _read_crons(options: Options) -> Sequence[str]:
     return parse_schedule({"cron": options.cron}).crons
 
 
-def _check_secrets(client: Client, options: Options, items: "Items") -> "SecretChecks | None":
+def _check_secrets(client: Client, options: Options, items: "Items", env: Mapping[str, str]) -> "SecretChecks | None":
     if not (options.secret or options.secret_file or options.reveal_secret):
         return None
     from coterie.features.exec.send.secrets import SecretChecks  # slow to import
 
     checks = SecretChecks(client, options)
-    checks.refuse_in_command(items)
+    checks.refuse_in_command(items, env)
     return checks
