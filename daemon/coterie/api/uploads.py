@@ -80,7 +80,7 @@ class Uploads:
                     raise RequestRejected(
                         HTTPStatus.REQUEST_ENTITY_TOO_LARGE,
                         f"the source tree exceeds {self._bytes_max} bytes",
-                        "move large files, add them to the .gitignore of a Git repository, or increase blob_bytes_max",
+                        "move large files, add them to .gitignore, or increase blob_bytes_max",
                     )
                 try:
                     file.write(chunk)

@@ -133,8 +133,9 @@ class DebugClient:
                 f"{tree} does not look like the job's source tree (new files: {added}, missing files: {deleted})",
                 "use the work tree of the run's repository, or start a new run",
             )
-        packed, skipped = pack_files(tree, written, archive)
-        return {name: version for name, version in changes.items() if version == DELETED or name in packed}, skipped
+        packed = pack_files(tree, written, archive)
+        sent = {name: version for name, version in changes.items() if version == DELETED or name in packed.names}
+        return sent, packed.skipped
 
     def _read_workflow(self, tree: Path, name: str) -> str:
         """Return the current text of the job's workflow, or an empty string if it is not on this machine."""

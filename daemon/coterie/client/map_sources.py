@@ -16,7 +16,6 @@ from coterie.engine.functions.location import PACKAGE_DIR_NAMES, is_interactive,
 from coterie.source.mentions import Mention, find_in_script
 from coterie.source.missing_files import MissingFiles
 from coterie.source.selection import Selection
-from coterie.source.tree import list_source_files
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -37,12 +36,12 @@ class MapSources:
 
     def pack(self, root: Path, tar: Path) -> tuple[Selection, tuple[str, ...]]:
         """Also return the files that are left out although they were selected. Raise UserError."""
-        selection = Selection(root.resolve(), self.exclude)
+        selection = Selection(root.resolve(), self.exclude, included=self.include)
         try:
-            added = selection.match_included(self.include)
+            added = selection.match_included()
         except UserError as error:
             raise UserError(error.message.replace("--include", "include"), _translate(error.hint)) from None
-        skipped = selection.pack(tar, selection.select(list_source_files(root), added), added).skipped
+        skipped = selection.pack(tar, selection.select(selection.sources, added), added).skipped
         # A function can name the by-products that it writes, and a run in this process may have left them here.
         covered = [path for pattern in self.discard for path in glob.glob(f"{glob.escape(str(root))}/{pattern}")]
         missing = MissingFiles(selection, covered=covered, has_volumes=self.has_volumes, format_option=_format_option)

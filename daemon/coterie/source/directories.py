@@ -1,18 +1,15 @@
 """Finds the directories of a source tree, which Git does not list, and writes its attributes."""
 
 import os
-from collections import defaultdict
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from coterie.source.attributes import Attributes, write_attributes
-from coterie.source.git.git_command import GIT_S_MAX, GitFailed, run_git
+from coterie.source.listing import is_venv, select_ignored_directories
 from coterie.source.relative_paths import is_within, list_parents
 from coterie.source.selection import Selection
-from coterie.source.tree import is_clone
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.errors import UserError
 
 
 def pack_attributes(selection: Selection, path: Path) -> None:
@@ -54,33 +51,9 @@ def _find_empty(selection: Selection, known: Collection[str]) -> Iterator[str]:
         new = {name for name in children if name not in seen and not _is_skipped(selection, name)}
         seen |= new
         optional = {name for name in new if "." not in included and not is_within(name, included)}
-        unwanted = {name for name in optional if selection.is_excluded(name) or _is_venv(root / name)}
-        level = new - unwanted - _select_ignored(root, optional - unwanted)
+        unwanted = {name for name in optional if selection.is_excluded(name) or is_venv(f"{root}/{name}")}
+        level = new - unwanted - select_ignored_directories(root, optional - unwanted)
 
 
 def _is_skipped(selection: Selection, name: str) -> bool:
     return name in selection.packed or selection.is_private_or_output(f"{selection.root}/{name}")
-
-
-def _is_venv(directory: Path) -> bool:
-    return os.path.exists(directory / "pyvenv.cfg")
-
-
-def _select_ignored(root: Path, names: Collection[str]) -> set[str]:
-    """Ask the innermost repository of each directory."""
-    groups: defaultdict[Path, list[str]] = defaultdict(list)
-    for name in names:
-        if clone := next((parent for parent in (root / name).parents if is_clone(str(parent))), None):
-            groups[clone].append(f"{root}/{name}\0")
-    ignored: set[str] = set()
-    for clone, paths in groups.items():
-        try:
-            output = run_git(
-                clone, "check-ignore", "--no-index", "-z", "--stdin", timeout_s=GIT_S_MAX, stdin="".join(paths)
-            )
-        except GitFailed as error:
-            if error.code == 1:  # it ignores none
-                continue
-            raise UserError(f"cannot read the ignore rules of {clone}: {error}") from None
-        ignored.update(os.path.relpath(path, root) for path in output.split("\0")[:-1])
-    return ignored

@@ -14,6 +14,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from coterie.source.git.git_command import query_git
+from coterie.source.outgoing import Outgoing
 from coterie.source.work_tree import FILES_MAX, WorkTree, WorkTreeRecorder, query_work_tree
 from coterie_protocols.errors import BadMessage
 
@@ -30,11 +31,9 @@ def build_manifest(root: Path) -> dict[str, str]:
     is_top_level = query_git(root, "rev-parse", "--is-inside-work-tree", "--show-prefix").strip() == "true"
     commit = query_git(root, "rev-parse", "--verify", "--quiet", "HEAD^{commit}") if is_top_level else ""
     if not commit:
-        from coterie.source.tree import (
-            list_source_files,  # lazy: it would double the start-up time of a job helper
-        )
-
-        return {name: version for name in list_source_files(root) if (version := _hash_file(f"{root}/{name}"))}
+        outgoing = Outgoing(root)
+        names = outgoing.withhold_credentials(outgoing.sources)
+        return {name: version for name in names if (version := _hash_file(f"{root}/{name}"))}
     with TemporaryDirectory(prefix="coterie-manifest-") as staging_dir:
         recorder = WorkTreeRecorder(Path(staging_dir))
         return dict(_list_versions(recorder.record(root, commit), recorder.environment, ""))

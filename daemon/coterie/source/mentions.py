@@ -61,6 +61,7 @@ def find_in_command(arguments: Iterable[str], shell_scripts: Iterable[str] = ())
         for word in words:
             yield from _find_in_word(word, "")
         for path in _find_scripts(words):
+            yield Mention(path)
             yield from find_in_script(path)
 
 

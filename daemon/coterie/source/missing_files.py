@@ -13,6 +13,8 @@ from typing import Final
 from coterie.source.mentions import Mention
 from coterie.source.relative_paths import is_within, list_parents
 from coterie.source.selection import Selection
+from coterie.source.value_files import EXCLUSION_REASON
+from coterie.source.walker import walk
 from coterie_protocols.errors import UserError, format_truncated_list
 
 MATCHES_MAX: Final = 100_000
@@ -105,7 +107,7 @@ class MissingFiles:
             is_input = not (os.path.isabs(path) and os.access(path, os.X_OK))
         else:
             is_place = absolute.count("/") == 1 or self._root.is_relative_to(absolute)
-            is_input = not is_place and any(files for _, _, files in os.walk(path))
+            is_input = not is_place and any(not is_directory for _, is_directory in walk(Path(path)))
         if is_input:
             exclusion = self._format_option("exclude", [mention.text if mention.is_pattern else glob.escape(path)])
             raise UserError(
@@ -115,6 +117,8 @@ class MissingFiles:
 
     def _is_missing(self, name: str) -> bool:
         path = f"{self._root}/{name}"
+        if name in self._selection.unbranched:
+            return True
         if name in self._filled_directories if os.path.isdir(path) else self._is_in_tree(name):
             return False
         if self._is_exempt(name):
@@ -133,9 +137,10 @@ class MissingFiles:
 
     def _walk(self, name: str) -> Iterator[str]:
         """A directory that travels with only hidden files, such as `.github`, lacks nothing unless it has others."""
-        for directory, _, files in os.walk(self._root / name):
-            shown = (file for file in files if not file.startswith(".") or name not in self._directories)
-            yield from (os.path.relpath(f"{directory}/{file}", self._root) for file in shown)
+        for file, _ in walk(self._root, name):
+            is_shown = not os.path.basename(file).startswith(".") or name not in self._directories
+            if is_shown and not os.path.isdir(f"{self._root}/{file}"):
+                yield file
 
     def _is_exempt(self, name: str) -> bool:
         selection = self._selection
@@ -150,27 +155,39 @@ class MissingFiles:
         return not _GENERATED_DIRS.isdisjoint(parts) or any(map(os.path.isfile, markers))
 
     def _explain(self, missing: dict[str, Mention]) -> UserError:
-        """Report secrets first, because `include` is no remedy for them."""
+        """Report credentials first, because including their directory is no remedy for them."""
         selection = self._selection
-        secrets = [name for name in missing if selection.has_secrets(str(self._root / name))]
-        names = secrets or list(missing)
-        paths = [selection.to_item(name) for name in names]
-        remedies = secrets or self._summarize(names)
-        patterns = [selection.to_item(name) for name in remedies]
+        credentials = self._find_credentials(missing)
+        untracked = _select_containing(missing, selection.unbranched)
+        names = _select_containing(missing, credentials) or untracked or list(missing)
+        secrets = [name for name, reason in credentials.items() if reason == EXCLUSION_REASON]
+        patterns = [selection.to_item(name) for name in secrets or list(credentials) or self._summarize(names)]
         # Without a slash, a pattern of `exclude` would also match in other directories.
         exact = [glob.escape(path) if os.path.lexists(path) else path for path in patterns]
         exclusion = self._format_option("exclude", [path if "/" in path else f"./{path}" for path in exact])
-        if secrets:
-            reason = "files of secrets do not travel"
+        remedy = f"add {self._format_option('secret-file' if secrets else 'include', patterns)}"
+        if credentials:
+            reason = "files of secrets and credentials do not travel"
+        elif untracked:
+            reason = "with --branch, untracked files do not travel"
+            remedy = f"run `git add {shlex.join(patterns)}`; to keep that out of the branches, {remedy}"
         elif names[0] in self._inputs:
             reason = "an item gets only its own input file"
         else:
             reason = "ignored files, and links that leave the project, do not travel"
-        remedy = self._format_option("secret-file" if secrets else "include", patterns)
+        paths = map(selection.to_item, names)
         return UserError(
             f"{_describe(missing[names[0]])} names {format_truncated_list(paths)}, but {reason}",
-            f"add {remedy}; if that is not needed, add {exclusion}",
+            f"{remedy}; if that is not needed, add {exclusion}",
         )
+
+    def _find_credentials(self, missing: Collection[str]) -> dict[str, str]:
+        """Return those of the `missing` files, and the withheld ones in the `missing` directories, with the reasons."""
+        selection = self._selection
+        files = [name for name in missing if os.path.isfile(f"{self._root}/{name}")]
+        directories = set(missing).difference(files)
+        withheld = {name: reason for name, reason in selection.withheld.items() if is_within(name, directories)}
+        return selection.find_credentials(files, follows_links=True) | withheld
 
     def _summarize(self, names: Sequence[str]) -> list[str]:
         """Replace the names by a directory that stays behind as a whole, or else by patterns, if they are many."""
@@ -192,6 +209,11 @@ class MissingFiles:
         if not path.suffix or path.name.startswith(".") or os.path.isdir(self._root / name):
             return name
         return str(Path(glob.escape(str(path.parent)), f"*{glob.escape(path.suffix)}"))
+
+
+def _select_containing(names: Iterable[str], files: Collection[str]) -> list[str]:
+    parents = list_parents(files)
+    return [name for name in names if name in files or name in parents]
 
 
 def _match(mention: Mention) -> Iterator[str]:

@@ -3,42 +3,39 @@
 import glob
 import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from fnmatch import fnmatchcase
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from coterie.source.attributes import Attributes
-from coterie.source.data_directories import DataDirectories
 from coterie.source.extraction import stays_inside
-from coterie.source.git.committed_files import CommittedFiles
-from coterie.source.git.git_command import run_git_if_repository
 from coterie.source.home_directories import contains_home
-from coterie.source.relative_paths import is_in_git, is_within, list_parents
-from coterie.source.tree import PackResult, pack_source
-from coterie.source.value_files import DEFAULT_VALUE_FILES
+from coterie.source.outgoing import Outgoing
+from coterie.source.patterns import Patterns
+from coterie.source.relative_paths import is_within, list_parents
+from coterie.source.tree import PackResult, pack_files
 from coterie.source.work_tree import BYTES_MAX
 from coterie_protocols.errors import UserError
 
 
-class Selection:
-    """A *name* is a path relative to `root`. Other paths, and patterns, are relative to the current directory.
-
-    The `omitted` names do not travel with the tree, because another option covers them. The methods raise UserError or
-    OSError.
-    """
+class Selection(Outgoing):
+    """The `omitted` names do not travel with the tree, because another option covers them."""
 
     def __init__(
-        self, root: Path, excluded: Iterable[str] = (), secret_files: Sequence[Path] = (), omitted: Iterable[str] = ()
+        self,
+        root: Path,
+        excluded: Iterable[str] = (),
+        secret_files: Sequence[Path] = (),
+        included: Sequence[str] = (),
+        omitted: Iterable[str] = (),
     ) -> None:
-        self.root = root
+        super().__init__(root, excluded, secret_files, included)
         self.omitted = list(omitted)
-        self._data_dirs = DataDirectories(root)
-        self._excluded = [pattern.rstrip("/").removeprefix("**/") for pattern in excluded]
-        self._name_patterns = [os.path.relpath(pattern, root) for pattern in self._excluded if "/" in pattern]
-        self._part_patterns = [pattern for pattern in self._excluded if "/" not in pattern]
-        self._secret_files = secret_files
-        self._requested: set[str] = set()
-        """The files that the user has named one by one. They travel even if they look like files of secrets."""
         self.included_directories: list[str] = []
+        self.unbranched: Collection[str] = ()
+        """With `--branch`, the sources that stay behind because no branch would have them."""
+        self.substitutes: Mapping[str, str] = {}
+        """The paths of the files that travel in place of some names."""
         self.packed: Collection[str] = ()
         """The names in the source tree, once it is packed."""
         self.attributes: Mapping[str, Attributes] = {}
@@ -49,39 +46,24 @@ class Selection:
     def contains(self, path: str) -> bool:
         return not is_within(os.path.relpath(path, self.root), [".."])
 
+    def locate(self, name: str) -> str:
+        """Return the path from which a file's content is sent."""
+        return self.substitutes.get(name) or f"{self.root}/{name}"
+
     def is_private_or_output(self, path: str) -> bool:
         """Return whether a file never travels with the others, wherever it is."""
         name = os.path.relpath(path, self.root)
-        return is_within(name, self.omitted) or self._is_private(name)
+        return is_within(name, self.omitted) or self.is_private(name)
 
-    def is_withheld(self, name: str) -> bool:
-        """Return whether an omitted file stays here, although another option would send it."""
-        return self._is_private(name) or self.is_excluded(name)
-
-    def _is_private(self, name: str) -> bool:
-        return is_in_git(Path(name)) or self._data_dirs.contains(name)
-
-    def has_secrets(self, path: str) -> bool:
-        target = Path(os.path.realpath(path))
-        is_default = any(name in DEFAULT_VALUE_FILES for name in (os.path.basename(path), target.name))
-        return is_default or target in map(Path.resolve, self._secret_files)
-
-    def is_excluded(self, name: str) -> bool:
-        """As in .gitignore, a pattern without a slash matches at any depth, and a directory stands for its files."""
-        if any(fnmatchcase(name, pattern) or fnmatchcase(name, f"{pattern}/*") for pattern in self._name_patterns):
-            return True
-        return any(fnmatchcase(part, pattern) for pattern in self._part_patterns for part in name.split("/"))
-
-    def find_unused_exclusions(self, sources: Collection[str]) -> list[str]:
-        """Return the patterns that match neither one of the `sources` nor a file that stays behind anyway."""
+    def find_unused_exclusions(self, inputs: Collection[str] = ()) -> list[str]:
+        """Return the values that match no file, not even one that stays behind anyway. `inputs` are further names."""
         unused: list[str] = []
-        for pattern in self._excluded:
-            matches = Selection(self.root, [pattern]).is_excluded
-            if any(glob.iglob(pattern, include_hidden=True)) or any(map(matches, sources)):
+        for text, patterns in self._exclusions.items():
+            matches = Patterns(pattern._replace(is_negated=False) for pattern in patterns).matches
+            if any(glob.iglob(text, include_hidden=True)) or any(map(matches, (*self.sources, *inputs))):
                 continue
-            untracked = run_git_if_repository(self.root, "ls-files", "--others", "-z") or ""
-            if not any(map(matches, untracked.split("\0")[:-1])):
-                unused.append(pattern)
+            if not any(matches(name, is_directory=is_directory) for name, is_directory in self.list_directory(".")):
+                unused.append(text)
         return unused
 
     def to_name(self, path: str) -> str:
@@ -96,80 +78,66 @@ class Selection:
         path = os.path.relpath(self.root / name)
         return f"./{path}" if path.startswith("-") else path
 
-    def match_files(self, option: str, patterns: Iterable[str], optional: Collection[str] = ()) -> list[str]:
-        """Return the names of the files that match, or that are in a directory which a pattern names literally."""
-        names: list[str] = []
-        for pattern in patterns:
-            if "**" in pattern:
-                refuse_home(pattern.partition("**")[0])
-            matches = glob.glob(pattern, recursive=True)
-            if os.path.exists(pattern) and set(matches) - {pattern} and glob.escape(pattern) != pattern:
+    def match_files(self, option: str, pattern: str, *, may_be_outside: bool = False) -> list[str]:
+        """Return the names of the files that match, or that are in a directory which the pattern names literally.
+
+        Neither exclusions nor the rules for credentials are applied yet.
+        """
+        if "**" in pattern:
+            refuse_home(pattern.partition("**")[0])
+        paths = glob.glob(pattern, recursive=True)
+        if os.path.exists(pattern):
+            if set(paths) - {pattern} and glob.escape(pattern) != pattern:
                 raise UserError(
                     f"{option} {pattern!r} is both a pattern and the name of a file",
                     f"for that file, write {glob.escape(pattern)!r}; for the others, rename it",
                 )
-            paths = self.list_files(pattern) if os.path.exists(pattern) else self._select(matches)
-            found = [name for name in paths if not is_within(name, self.omitted)]
+            paths = [pattern]
+        if os.path.isdir(pattern):
+            refuse_home(pattern)
+            paths = [f"{self.root}/{name}" for name, _ in self.list_directory(os.path.relpath(pattern, self.root))]
+        to_name = partial(os.path.relpath, start=self.root) if may_be_outside else self.to_name
+        names = (to_name(path) for path in paths if os.path.isfile(path))
+        return sorted(name for name in names if not is_within(name, self.omitted) and not self.is_private(name))
+
+    def match_included(self, optional: Collection[str] = ()) -> list[str]:
+        """Return the files to add to the tree. The `optional` patterns need not match."""
+        for name in self.find_credentials(self.requested):
+            path = self.to_item(name)
+            raise UserError(
+                f"--include {path} would give its secrets to every machine, unmasked",
+                f"use --secret-file {path}, or --env-file {path} if nothing in it is secret",
+            )
+        names: list[str] = []
+        for pattern in self.included:
+            self.to_name(pattern)  # before a search of the whole machine
+            if os.path.isdir(pattern):
+                self.included_directories.append(self.to_name(pattern))
+                if not os.listdir(pattern):
+                    continue
+            exclusions = self.narrow_exclusions(pattern)
+            found = [name for name in self.match_files("--include", pattern) if not exclusions.matches(name)]
             if not found and pattern not in optional:
-                hint = "check the pattern; files in --output and --state directories do not count"
-                raise UserError(f"{option} {pattern!r} matches no file", hint)
-            if os.path.isfile(pattern):
-                self._requested.update(found)
+                raise build_no_match_error("--include", pattern)
             names += found
-        return list(dict.fromkeys(names))
-
-    def list_files(self, path: str) -> list[str]:
-        """Return the name of a file, or the names of all files in a directory."""
-        self.to_name(path)  # before a search of the whole machine
-        refuse_home(path)
-        return self._select([path, *map(str, Path(path).rglob("*"))])
-
-    def _select(self, paths: Iterable[str]) -> list[str]:
-        return sorted(name for name in map(self.to_name, filter(os.path.isfile, paths)) if not self._is_private(name))
-
-    def match_included(self, patterns: Sequence[str], optional: Collection[str] = ()) -> list[str]:
-        """Refuse a file of secrets that is named exactly. One that a pattern matches is left out when packing.
-
-        The `optional` patterns need not match.
-        """
-        for path in filter(os.path.isfile, patterns):
-            if os.path.basename(path) in DEFAULT_VALUE_FILES and not CommittedFiles().contains(Path(path).absolute()):
-                raise UserError(
-                    f"--include {path} would give its secrets to every machine, unmasked",
-                    f"use --secret-file {path}, or --env-file {path} if nothing in it is secret",
-                )
-        directories = list(filter(os.path.isdir, patterns))
-        self.included_directories += map(self.to_name, directories)
-        empty = [path for path in directories if not os.listdir(path)]
-        return self.match_files("--include", (pattern for pattern in patterns if pattern not in empty), optional)
+        return self.withhold_credentials(dict.fromkeys(names), follows_links=True)
 
     def select(self, sources: Iterable[str], added: Collection[str], removed: Collection[str] = ()) -> set[str]:
         """Return the names to pack. The `removed` files travel separately, unless they are `added` too."""
         names = {name for name in sources if not is_within(name, self.omitted)}
-        if self._excluded:
-            names = {name for name in names if not self.is_excluded(name)}
+        names.difference_update(self.select_excluded_files(names), self.unbranched, removed)
         # A link among the parents of another file would stand where its directory must be.
-        return names.difference(removed, list_parents((*added, *removed))).union(added)
+        names -= list_parents((*added, *removed))
+        unchecked = names.difference(added, self.substitutes)
+        return (names - unchecked).union(added, self.withhold_credentials(unchecked))
 
     def pack(self, tar: Path, names: Collection[str], added: Iterable[str], bytes_max: int = BYTES_MAX) -> PackResult:
-        """An `added` link travels as a copy if it would lead nowhere, unless that would give secrets away."""
-        self.followed = {name for name in added if not self.has_content(name, names) and self._may_follow(name)}
-        result = pack_source(
-            self.root,
-            tar,
-            bytes_max=bytes_max,
-            value_files=self._secret_files,
-            selected=names,
-            requested=self._requested,
-            followed=self.followed,
-        )
+        """An `added` link travels as a copy if it would lead nowhere. The result's `skipped` has the withheld files."""
+        self.followed = {name for name in added if not self.has_content(name, names)}
+        result = pack_files(self.root, names, tar, bytes_max, self.followed, self.substitutes)
         self.packed = result.names
         self.attributes = result.attributes
-        return result
-
-    def _may_follow(self, link: str) -> bool:
-        target = os.path.realpath(self.root / link)
-        return not self.has_secrets(target) and not self._is_private(os.path.relpath(target, self.root))
+        return replace(result, skipped=(*result.skipped, *self.describe_withheld()))
 
     def has_content(self, name: str, packed: Collection[str]) -> bool:
         """A link can stand for its content only if it leads straight to a file that is `packed`."""
@@ -179,6 +147,11 @@ class Selection:
         link = os.readlink(path)
         target = os.path.normpath(os.path.join(os.path.dirname(name), link))
         return stays_inside(name, link) and target in packed and not os.path.islink(self.root / target)
+
+
+def build_no_match_error(option: str, pattern: str) -> UserError:
+    hint = "check the pattern; excluded files, and those in --output and --state directories, do not count"
+    return UserError(f"{option} {pattern!r} matches no file", hint)
 
 
 def refuse_home(directory: str) -> None:

@@ -3,7 +3,7 @@
 import os
 import stat
 import tarfile
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -11,19 +11,17 @@ from pathlib import Path
 from typing import Final, Literal
 
 from coterie.source.attributes import Attributes
-from coterie.source.caches import is_cache
-from coterie.source.data_directories import DataDirectories
 from coterie.source.extraction import stays_inside
-from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.git.git_command import query_git, run_git_if_repository
 from coterie.source.history import append_history, get_origin_url, is_small
+from coterie.source.listing import list_below
+from coterie.source.outgoing import Outgoing
 from coterie.source.plain_files import add_large_files, add_plain_files
 from coterie.source.tar_entries import add_file
-from coterie.source.value_files import EXCLUSION_REASON, find_value_files
+from coterie.source.value_files import find_value_files
 from coterie.source.work_tree import (
     BYTES_MAX,
     FILES_MAX,
-    SUBMODULE_DEPTH_MAX,
     build_file_count_error,
     build_size_error,
 )
@@ -31,8 +29,7 @@ from coterie_protocols.errors import UserError
 
 Mode = Literal["w", "a"]
 _NO_MODES: Final[Mapping[str, int]] = {}
-_VENV_MARKER: Final = "pyvenv.cfg"
-"""The file at the root of every Python virtual environment."""
+_NO_SUBSTITUTES: Final[Mapping[str, str]] = {}
 _ENTRY_OVERHEAD_BYTES: Final = 5 * tarfile.BLOCKSIZE
 """Covers the two headers of a file with a long name, and their padding."""
 
@@ -60,8 +57,8 @@ def pack_for_run(
 
     `workflows` has the texts of the run's workflows. Content that git has is normally stored only in the git pack. If
     `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, which
-    a machine without git can read. `value_files` and the default files of secrets and variables are included only as
-    they were committed. Raise UserError on failure.
+    a machine without git can read. `value_files` are those from which secrets and variables were read. Raise UserError
+    on failure.
     """
     from coterie.source.requirements import find_requirements  # lazy: `coterie exec` parses no workflow
 
@@ -98,37 +95,38 @@ def pack_source(
     bytes_max: int = BYTES_MAX,
     mode: Mode = "w",
     value_files: Collection[Path] = (),
-    selected: Collection[str] | None = None,
-    requested: Collection[str] = (),
-    followed: Collection[str] = (),
 ) -> PackResult:
-    """Write or append the tree at `root`, without `.git`, to the tar file `out`.
+    """Write or append the current content of the source tree at `root` to the tar file `out`.
 
-    In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Omit
-    `value_files` and the default files of secrets and variables, unless they are committed and unchanged. Raise
-    UserError if the tree is too large. `selected` replaces the list of its files. The user has asked for the
-    `requested` ones by name, so they are not omitted. The `followed` links are stored as their targets.
+    `value_files` are those from which secrets and variables were read. Raise UserError if the tree is too large.
     """
-    names = set(list_source_files(root) if selected is None else selected)
-    private = names.intersection(find_value_files(root, value_files, names)).difference(requested)
-    committed = CommittedFiles()
-    excluded = sorted(name for name in private if not committed.contains(root / name))
-    names.difference_update(excluded)
-    result = _pack(root, iter(names), out, files_max, bytes_max, mode, _read_index_modes(root), followed)
-    return replace(result, skipped=(*result.skipped, *(f"{name}: {EXCLUSION_REASON}" for name in excluded)))
+    outgoing = Outgoing(root, secret_files=value_files)
+    names = outgoing.withhold_credentials(outgoing.sources)
+    result = _pack(root, names, out, files_max, bytes_max, mode, _read_index_modes(root))
+    return replace(result, skipped=(*result.skipped, *outgoing.describe_withheld()))
 
 
 def pack_directory(
     root: Path, out: Path, files_max: int = FILES_MAX, bytes_max: int = BYTES_MAX, mode: Mode = "w"
 ) -> PackResult:
     """Pack all files under `root`, including those that git ignores."""
-    return _pack(root, _list_all_files(root), out, files_max, bytes_max, mode)
+    names = (name for name, is_directory in list_below(root) if not is_directory)
+    return _pack(root, names, out, files_max, bytes_max, mode)
 
 
-def pack_files(root: Path, names: Collection[str], out: Path) -> tuple[frozenset[str], tuple[str, ...]]:
-    """Pack the named files under `root`. Return the names that were packed, and the skipped paths."""
-    result = _pack(root, iter(names), out, FILES_MAX, BYTES_MAX, "w", _read_index_modes(root))
-    return result.names, result.skipped
+def pack_files(
+    root: Path,
+    names: Iterable[str],
+    out: Path,
+    bytes_max: int = BYTES_MAX,
+    followed: Collection[str] = (),
+    substitutes: Mapping[str, str] = _NO_SUBSTITUTES,
+) -> PackResult:
+    """Pack the named files under `root`. Raise UserError if they are too large.
+
+    The `followed` links are stored as their targets. `substitutes` has other paths from which to read some names.
+    """
+    return _pack(root, names, out, FILES_MAX, bytes_max, "w", _read_index_modes(root), followed, substitutes)
 
 
 def fits_in_source(root: Path, names: Collection[str], bytes_max: int) -> bool:
@@ -144,13 +142,14 @@ def fits_in_source(root: Path, names: Collection[str], bytes_max: int) -> bool:
 
 def _pack(
     root: Path,
-    unsorted: Iterator[str],
+    unsorted: Iterable[str],
     out: Path,
     files_max: int,
     bytes_max: int,
     mode: Mode,
     modes: Mapping[str, int] = _NO_MODES,
     followed: Collection[str] = (),
+    substitutes: Mapping[str, str] = _NO_SUBSTITUTES,
 ) -> PackResult:
     names = sorted(unsorted, key=os.fsencode)
     if len(names) > files_max:
@@ -161,9 +160,10 @@ def _pack(
     total = 0
     with tarfile.open(out, mode, format=tarfile.PAX_FORMAT) as tar:
         for name in names:
+            path = substitutes.get(name) or f"{root}/{name}"
             try:
-                status = os.stat(f"{root}/{name}", follow_symlinks=name in followed)
-                info = _build_tar_info(root, name, status)
+                status = os.stat(path, follow_symlinks=name in followed)
+                info = _build_tar_info(path, name, status)
             except PermissionError as error:
                 skipped.append(f"{name}: {error.strerror}")
                 continue
@@ -179,7 +179,7 @@ def _pack(
             if total > bytes_max:
                 raise build_size_error(root, bytes_max, sizes)
             try:
-                _add(tar, info, f"{root}/{name}")
+                _add(tar, info, path)
                 attributes[name] = Attributes(stat.S_IFMT(status.st_mode) | info.mode, status.st_mtime_ns)
             except PermissionError as error:
                 skipped.append(f"{name}: {error.strerror}")
@@ -200,77 +200,7 @@ def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: str) -> None:
             raise UserError(f"{path} changed while it was being packed: {error}", "submit again") from None
 
 
-def list_source_files(root: Path) -> Iterator[str]:
-    """Yield the paths of a source tree's files. Skip data directories and the files that their repository ignores.
-
-    Outside git, yield the directory of a Python virtual environment but not its files, because a virtual environment
-    cannot be relocated.
-    """
-    if run_git_if_repository(root, "rev-parse", "--is-inside-work-tree") is not None:
-        names = _list_git_files(root, "", SUBMODULE_DEPTH_MAX)
-    else:
-        names = _list_all_files(root, is_source=True)
-    data_dirs = DataDirectories(root)
-    yield from (name for name in names if not data_dirs.contains(name))
-
-
-def list_tracked_files(root: Path, names: Collection[str]) -> set[str]:
-    """Return those of `names` that are tracked by the innermost repository that contains them."""
-    directories = {Path(name) for name in set(map(os.path.dirname, names))}
-    tracked: set[str] = set()
-    for directory in directories.union(*(directory.parents for directory in directories)):
-        if is_clone(str(root / directory)):
-            prefix = "".join(f"{part}/" for part in directory.parts)
-            listing = run_git_if_repository(root / directory, "ls-files", "-z") or ""
-            tracked.update(prefix + name for name in listing.split("\0"))
-    return tracked.intersection(names)
-
-
-def _list_all_files(root: Path, is_source: bool = False) -> Iterator[str]:
-    """If the directory `is_source`, leave out caches and virtual environments, and let git list the clones in it."""
-    unlisted_dirs: list[str] = []  # yielded in place of their content
-    for directory, subdirectories, files in os.walk(
-        root, onerror=lambda error: unlisted_dirs.append(str(error.filename))
-    ):
-        subdirectories[:] = [name for name in subdirectories if name != ".git"]
-        if is_source and directory != str(root) and is_cache(directory):
-            subdirectories.clear()
-            continue
-        if is_source and directory != str(root) and _VENV_MARKER in files:
-            unlisted_dirs.append(directory)
-            subdirectories.clear()
-            continue
-        relative = Path(directory).relative_to(root).as_posix()
-        prefix = "" if relative == "." else f"{relative}/"
-        if is_source and is_clone(directory):
-            yield from _list_git_files(Path(directory), prefix, SUBMODULE_DEPTH_MAX)
-            subdirectories.clear()
-            continue
-        links = [name for name in subdirectories if (Path(directory) / name).is_symlink()]
-        yield from (prefix + name for name in (*files, *links))
-    yield from (Path(directory).relative_to(root).as_posix() for directory in unlisted_dirs)
-
-
-def is_clone(directory: str) -> bool:
-    """In a submodule or an additional work tree, `.git` is a file."""
-    return os.path.isfile(f"{directory}/.git") or os.path.exists(f"{directory}/.git/HEAD")
-
-
-def _list_git_files(root: Path, prefix: str, depth: int) -> Iterator[str]:
-    """Yield the paths under `root`, recursing into submodules, which git lists as directories."""
-    output = run_git_if_repository(root, "ls-files", "-co", "--exclude-standard", "-z")
-    for name in dict.fromkeys(entry.rstrip("/") for entry in (output or "").split("\0")):
-        path = f"{root}/{name}"  # a Path would cost more than the system calls
-        if not name or not os.path.lexists(path):
-            continue
-        if os.path.isdir(path) and not os.path.islink(path):
-            if depth and os.path.exists(f"{path}/.git"):
-                yield from _list_git_files(Path(path), f"{prefix}{name}/", depth - 1)
-        else:
-            yield prefix + name
-
-
-def _build_tar_info(root: Path, name: str, status: os.stat_result) -> tarfile.TarInfo | None:
+def _build_tar_info(path: str, name: str, status: os.stat_result) -> tarfile.TarInfo | None:
     info = tarfile.TarInfo(name)
     info.mode = stat.S_IMODE(status.st_mode) & 0o777
     if stat.S_ISREG(status.st_mode):
@@ -278,6 +208,6 @@ def _build_tar_info(root: Path, name: str, status: os.stat_result) -> tarfile.Ta
         return info
     if not stat.S_ISLNK(status.st_mode):
         return None
-    target = os.readlink(root / name)
+    target = os.readlink(path)
     info.type, info.linkname, info.mode = tarfile.SYMTYPE, target, 0o777
     return info if stays_inside(name, target) else None

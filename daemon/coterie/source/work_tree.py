@@ -14,12 +14,13 @@ from typing import IO, Final
 
 from coterie.source.data_directories import DATA_DIR_FILES, DataDirectories
 from coterie.source.git.git_command import GitFailed, run_git
+from coterie.source.listing import SUBMODULE_DEPTH_MAX
+from coterie.source.outgoing import CREDENTIALS_REASON, Outgoing
 from coterie.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files
 from coterie_protocols.errors import UserError
 
 FILES_MAX: Final = 200_000
 BYTES_MAX: Final = 4 * 1024**3
-SUBMODULE_DEPTH_MAX: Final = 8
 LARGEST_FILES_SHOWN: Final = 3
 """The number of files to list in the error for a tree that is too large."""
 GIT_S_MAX: Final = 300.0
@@ -46,7 +47,7 @@ class WorkTreeRecorder:
     """A recorder of work trees. `skipped` lists the paths that were not recorded, with reasons.
 
     Uncommitted changes to `value_files`, which are paths in the top-level tree, are not recorded. Nor are those to the
-    default value files of any directory.
+    default value files of any directory, or untracked files of credentials.
     """
 
     def __init__(self, staging_dir: Path, value_files: Collection[str] = ()) -> None:
@@ -122,11 +123,12 @@ class WorkTreeRecorder:
             directory, environment, "diff-files", "--name-only", "--ignore-submodules=dirty", "-z"
         )
         untracked = query_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
+        credentials = Outgoing(directory).select_credentials(untracked.split("\0")[:-1])
         sizes: dict[str, int] = {}
         for name in dict.fromkeys(entry.rstrip("/") for entry in (changed + untracked).split("\0") if entry):
             if data_dirs.contains(name):
                 continue
-            reason, size = _inspect_path(directory / name)
+            reason, size = (CREDENTIALS_REASON, 0) if name in credentials else _inspect_path(directory / name)
             if reason:
                 self.skipped.append(f"{prefix}{name}: {reason}")
                 continue
@@ -160,7 +162,7 @@ def build_file_count_error(root: Path, files_max: int, names: Iterable[str]) -> 
     directory, count = Counter(name.partition("/")[0] for name in names).most_common(1)[0]
     return TreeTooLarge(
         f"{root}: more than {files_max} files, {count} of them in {directory}",
-        "move the files that the run does not need, or in a Git repository, add them to .gitignore",
+        "move the files that the run does not need, or add them to .gitignore",
     )
 
 
@@ -170,7 +172,7 @@ def build_size_error(root: Path, bytes_max: int, sizes: Mapping[str, int]) -> Us
     details = ", ".join(f"{name} ({sizes[name]} bytes)" for name in largest)
     return TreeTooLarge(
         f"{root}: more than {bytes_max} bytes; largest files: {details}",
-        "move large files, or in a Git repository, add them to .gitignore",
+        "move large files, or add them to .gitignore",
     )
 
 

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Self
 
 from coterie.sandbox.removal import remove_path
+from coterie.source.walker import IsSkipped
 from coterie.tries.tree import (
     BYTECODE_DIR,
     Content,
     Differences,
-    IsSkipped,
     iter_ancestry,
     list_stale_bytecode,
     read_content,

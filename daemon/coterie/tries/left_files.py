@@ -8,10 +8,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from coterie.source.walker import walk
 from coterie.tries.place import Place
 from coterie.tries.private_tmp import is_in_private_tmp
 from coterie.tries.set_up import SetUp
-from coterie.tries.tree import BYTECODE_DIR, Tree, iter_ancestry, read_content, walk
+from coterie.tries.tree import BYTECODE_DIR, Tree, iter_ancestry, read_content
 
 if TYPE_CHECKING:
     from pathspec import GitIgnoreSpec

@@ -7,8 +7,9 @@ from pathlib import Path
 
 from coterie.sandbox.processes.system_calls import detach_mount, mount
 from coterie.sandbox.removal import remove_path
+from coterie.source.walker import IsSkipped, walk
 from coterie.tries.mounts import bind
-from coterie.tries.tree import BYTECODE_DIR, Content, Differences, IsSkipped, list_stale_bytecode, read_content, walk
+from coterie.tries.tree import BYTECODE_DIR, Content, Differences, list_stale_bytecode, read_content
 
 
 class OverlayTree:

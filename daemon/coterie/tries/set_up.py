@@ -4,8 +4,9 @@ import os
 from pathlib import Path
 
 from coterie.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
+from coterie.source.walker import walk
 from coterie.tries.processes import list_orphans
-from coterie.tries.tree import BYTECODE_DIR, iter_ancestry, walk
+from coterie.tries.tree import BYTECODE_DIR, iter_ancestry
 
 
 class SetUp:

@@ -3,15 +3,13 @@
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
-BYTECODE_DIR: Final = "__pycache__"
+from coterie.source.walker import IsSkipped
 
-IsSkipped = Callable[[str], bool]
-"""Takes a name relative to the tree. If it is true for a directory, it must be true for everything in it."""
+BYTECODE_DIR: Final = "__pycache__"
 
 
 class Differences(NamedTuple):
@@ -62,23 +60,6 @@ def read_content(path: Path | str) -> Content | None:
     except PermissionError:
         return Content(0, b"")
     return Content(mode, digest.digest())
-
-
-def walk(top: Path, start: str = "", is_skipped: IsSkipped = lambda _: False) -> Iterator[tuple[str, bool]]:
-    """Yield the name of everything below `start`, parents first, and whether it is a directory. Follow no link."""
-    pending = [start]
-    while pending:
-        directory = pending.pop()
-        entries: list[os.DirEntry[str]] = []
-        with suppress(FileNotFoundError, NotADirectoryError, PermissionError):
-            entries = list(os.scandir(f"{top}/{directory}"))
-        for entry in entries:
-            name = f"{directory}/{entry.name}" if directory else entry.name
-            if not is_skipped(name):
-                is_directory = entry.is_dir(follow_symlinks=False)
-                yield name, is_directory
-                if is_directory:
-                    pending.append(name)
 
 
 def iter_ancestry(name: str) -> Iterator[str]:

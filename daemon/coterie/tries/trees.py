@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from coterie.lists.executor_frames import Separation
 from coterie.sandbox.processes.system_calls import CLONE_NEWNS, unshare
+from coterie.source.walker import IsSkipped
 from coterie.tries.clean_tree import CleanTree
 from coterie.tries.mounts import bind, gain_mounts
 from coterie.tries.overlay_tree import OverlayTree
@@ -25,7 +26,7 @@ from coterie.tries.place import TEMPORARY_NAME, Place
 from coterie.tries.private_tmp import is_in_private_tmp
 from coterie.tries.processes import TryProcesses
 from coterie.tries.set_up import SetUp, has_container_engine_started
-from coterie.tries.tree import Content, Differences, IsSkipped, Tree
+from coterie.tries.tree import Content, Differences, Tree
 from coterie.tries.write_watch import WriteWatch
 
 

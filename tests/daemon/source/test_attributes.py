@@ -10,7 +10,6 @@ from coterie.source.attributes import ATTRIBUTES_FILE, Attributes, restore_attri
 from coterie.source.directories import pack_attributes
 from coterie.source.extraction import unpack_source
 from coterie.source.selection import Selection
-from coterie.source.tree import list_source_files
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
 
@@ -26,9 +25,9 @@ def clone(tmp_path, monkeypatch) -> WorkTree:
 
 
 def send(included=(), excluded=()) -> Path:
-    selection = Selection(Path.cwd(), excluded)
-    added = selection.match_included(included)
-    selection.pack(Path("../source.tar"), selection.select(list_source_files(Path.cwd()), added), added)
+    selection = Selection(Path.cwd(), excluded, included=included)
+    added = selection.match_included()
+    selection.pack(Path("../source.tar"), selection.select(selection.sources, added), added)
     pack_attributes(selection, Path("../attributes.zip"))
     unpack_source(Path("../source.tar"), Path("../job"))
     restore_attributes(Path("../job"), "../attributes.zip")

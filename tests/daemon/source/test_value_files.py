@@ -24,14 +24,14 @@ def create_tree(root: Path, *, in_git: bool = True) -> Path:
         git(root, "init", "-q")
         git(root, "add", "-A")
         git(root, "commit", "-qm", "Start")
-    for name in (".env", ".secrets", ".vars", "prod [1].env"):
+    for name in (".env", ".secrets", ".vars", "prod [1].cfg"):
         (root / name).write_text("A=private\n")
     return root
 
 
 def pack(root: Path) -> dict[str, bytes]:
     out = root.parent / "source.tar"
-    pack_for_run(root, out, [], for_others=True, value_files=[root / "prod [1].env"])
+    pack_for_run(root, out, [], for_others=True, value_files=[root / "prod [1].cfg"])
     with tarfile.open(out) as tar:
         return {entry.name: file.read() for entry in tar if entry.isreg() and (file := tar.extractfile(entry))}
 
@@ -59,8 +59,8 @@ def test_value_files_and_their_link_targets_are_excluded_outside_git(tmp_path: P
 
 def test_debug_run_refuses_a_value_file_that_a_retry_would_copy(tmp_path: Path) -> None:
     root = create_tree(tmp_path / "app")
-    files = [root / "prod [1].env", root / ".secrets"]
-    with pytest.raises(UserError, match=r"would copy prod \[1\].env"):
+    files = [root / "prod [1].cfg", root / ".secrets"]
+    with pytest.raises(UserError, match=r"would copy prod \[1\].cfg"):
         require_ignored_value_files(root, files)
     (root / ".gitignore").write_text("prod*\n")
     require_ignored_value_files(root, files)
@@ -68,8 +68,8 @@ def test_debug_run_refuses_a_value_file_that_a_retry_would_copy(tmp_path: Path) 
 
 def test_value_files_alone_do_not_make_a_trial_run(tmp_path: Path) -> None:
     root = create_tree(tmp_path / "app")
-    assert find_trial_changes(root, [root / "prod [1].env"]) == []
-    assert find_trial_changes(root, []) == ["prod [1].env"]
+    assert find_trial_changes(root, [root / "prod [1].cfg"]) == []
+    assert find_trial_changes(root, []) == ["prod [1].cfg"]
 
 
 @pytest.mark.parametrize(
@@ -99,7 +99,7 @@ def test_value_files_are_excluded_in_subdirectories_and_nested_clones(tmp_path: 
     root = create_tree(tmp_path / "app", in_git=in_git)
     for nested in (create_tree(root / "plain", in_git=False), create_tree(root / "clone")):
         (nested / ".vars").unlink()
-        (nested / ".vars").symlink_to("prod [1].env")
+        (nested / ".vars").symlink_to("prod [1].cfg")
     if in_git:
         git(root, "add", "plain/.secrets")
     files = pack(root)

@@ -28,7 +28,7 @@ from coterie.cli.render.output import colorize, print_error, print_message
 from coterie.cli.render.run_reporter import ActJsonReporter
 from coterie.cli.workflow.job_options import parse_matrix_values
 from coterie.cli.workflow.secret_options import SecretsAndVariables
-from coterie.source.tree import list_source_files
+from coterie.source.outgoing import Outgoing
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.planning.inputs import DISPATCH
 
@@ -184,7 +184,7 @@ def watch_changes(directory: Path, artifacts_dir: Path | None) -> Iterator[None]
 def _scan_tree(directory: Path, artifacts_dir: Path | None) -> dict[str, tuple[int, int]]:
     """Return the modification time and size of each file."""
     state: dict[str, tuple[int, int]] = {}
-    for name in list_source_files(directory):
+    for name in Outgoing(directory).sources:
         path = directory / name
         if artifacts_dir is not None and path.is_relative_to(artifacts_dir):
             continue

@@ -8,7 +8,7 @@ from typing import Final
 
 from coterie.cli.render.output import colorize, print_message
 from coterie.source.git.changes import find_uncommitted_paths
-from coterie.source.value_files import find_value_files
+from coterie.source.outgoing import Outgoing
 
 PATHS_SHOWN_MAX: Final = 5
 _PUSH: Final = re.compile(
@@ -25,7 +25,7 @@ _LINE_CHARS_MAX: Final = 1000
 def find_trial_changes(root: Path, value_files: Iterable[Path]) -> list[str]:
     """Return the uncommitted paths that a run of the work tree `root` would contain."""
     paths = find_uncommitted_paths(root)
-    excluded = find_value_files(root, value_files, paths) if paths else frozenset[str]()
+    excluded = Outgoing(root, secret_files=value_files).find_credentials(paths) if paths else {}
     return [path for path in paths if path not in excluded]
 
 

@@ -13,10 +13,11 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
+from coterie.source.walker import IsSkipped, walk
 from coterie.tries.left_files import Left, LeftFile, LeftFileFinder, Rules, Stamp, read_stamp, suggest_patterns
 from coterie.tries.place import Place
 from coterie.tries.set_up import SetUp
-from coterie.tries.tree import BYTECODE_DIR, Content, Differences, IsSkipped, iter_ancestry, walk
+from coterie.tries.tree import BYTECODE_DIR, Content, Differences, iter_ancestry
 from coterie.tries.write_watch import EVERYTHING, WriteWatch
 
 PATTERNS_MAX: Final = 5

@@ -52,7 +52,7 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 _OPTIONS_BY_TASK: Final = {
     "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size", "done", "max_items"),
     "Files": ("outputs", "discard", "include", "exclude", "stdin", "batch_size", "force"),
-    "Changes to the project": ("apply", "branch"),
+    "Changes to the project": ("apply", "branch", "no_history"),
     "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file"),
     "Secrets": ("secret", "secret_file", "reveal_secret"),
     "Machines and speed": ("on", "jobs", "rate", "host_rate"),
@@ -101,9 +101,10 @@ class _ExecCommand(click.Command):
 @click.option("--output", "outputs", multiple=True, metavar="DIR", help="Bring back what the command writes there.")
 @_apply_option
 @_branch_option
+@click.option("--no-history", is_flag=True, help="Send HEAD alone, without its ancestors and the excluded files.")
 @click.option("--discard", multiple=True, metavar="PATTERN", help="Drop these files if the command writes them.")
 @click.option("--include", multiple=True, metavar="PATTERN", help="Also send these files, which Git ignores.")
-@click.option("--exclude", multiple=True, metavar="PATTERN", help="Leave these files out of the source tree.")
+@click.option("--exclude", multiple=True, metavar="PATTERN", help="Keep these files here, as in .gitignore.")
 @click.option("--stdin", is_flag=True, help="Send standard input to the command.")
 @single_option("--state", metavar="DIR", help="Save this directory to continue from. Without --name, it comes back.")
 @single_option("--name", metavar="NAME", help="Name the run, and pass its --state to the next one.")

@@ -91,6 +91,7 @@ class Options:
     no_cache: bool = False
     apply: bool = False
     branch: str | None = None
+    no_history: bool = False
     done: Path | None = None
     host_rate: float | None = None
     max_items: int | None = None
@@ -162,6 +163,8 @@ class Options:
             raise UserError("--each-chunk cannot be scheduled", "divide the file with `split`, and use --each-file")
         if self.change_option:
             self._check_changes()
+        elif self.no_history:
+            raise UserError("--no-history applies to --apply and --branch", "omit it: other commands send no history")
         for option in self.crawl_options:
             if not self.has_items:
                 raise UserError(f"{option} applies to items", "add --each or --each-file")

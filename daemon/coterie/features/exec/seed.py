@@ -6,15 +6,16 @@ from typing import Final
 from zipfile import ZipFile
 
 from coterie.features.state.named.directories import decode_directory, encode_directory
+from coterie.source.walker import IsSkipped
 
 _MEMBER: Final = "tree.v1"
 _READ_BYTES: Final = 1024**2
 
 
-def pack_seed(directory: Path, archive: Path) -> None:
+def pack_seed(directory: Path, archive: Path, is_skipped: IsSkipped = lambda _: False) -> None:
     """Write a zip file. Raise UserError, before reading any file if the directory is too large for a state."""
     with (
-        encode_directory(directory) as tree,
+        encode_directory(directory, is_skipped) as tree,
         ZipFile(archive, "w") as zip_file,
         zip_file.open(_MEMBER, "w", force_zip64=True) as member,
     ):

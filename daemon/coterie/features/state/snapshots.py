@@ -23,6 +23,7 @@ from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import format_binary_size, format_count
 from coterie.formats.secret_finder import SecretFinder
 from coterie.sandbox.removal import remove_path
+from coterie.source.walker import IsSkipped
 from coterie.system.directories import open_directory
 from coterie.system.disk import write_with_reserve
 from coterie_protocols.errors import BadMessage, UserError
@@ -105,6 +106,7 @@ class StateDirectory:
     """False if no process writes to its files through memory, so that their stamps show every change."""
     secrets: SecretFinder | None = None
     """A snapshot is refused if one of them is in a name, or in a small file that has changed."""
+    is_skipped: IsSkipped = lambda _: False
 
     def create(self) -> None:
         """Raise OSError if a part of the path is a link or a file."""
@@ -116,7 +118,7 @@ class StateDirectory:
         """Raise UserError if the directory is too large for a snapshot, without reading its files."""
         totals = _Totals()
         with open_directory(self.top, self.names) as directory:
-            for entry in _walk(directory, ()):
+            for entry in _walk(directory, (), self.is_skipped):
                 self.checkpoint()
                 totals.add(entries=1)
                 if stat.S_ISREG(entry.status.st_mode):
@@ -129,7 +131,7 @@ class StateDirectory:
         totals = _Totals()
         files = 0
         with open_directory(self.top, self.names) as directory:
-            for entry in _walk(directory, ()):
+            for entry in _walk(directory, (), self.is_skipped):
                 self.checkpoint()
                 totals.add(entries=1)
                 self.refuse_secrets("the name of a file", [os.fsencode(entry.path)])
@@ -265,17 +267,19 @@ def _attach_top_mode(digest: bytes, mode: int, database: StateDatabase) -> bytes
     return database.put(Block(item.data, (*item.links, attribute)))
 
 
-def _walk(directory: int, parents: tuple[str, ...]) -> Iterator[_Entry]:
+def _walk(directory: int, parents: tuple[str, ...], is_skipped: IsSkipped) -> Iterator[_Entry]:
     """Yield the files, links and directories in order, each directory before its content."""
     for name in sorted(os.listdir(directory)):
         entry = _Entry(directory, (*parents, name), os.lstat(name, dir_fd=directory))
+        if is_skipped(entry.path):
+            continue
         if len(entry.names) > LEVELS_MAX:
             raise UserError(f"the state has more than {LEVELS_MAX} levels of directories", _SMALLER_HINT)
         if stat.S_IFMT(entry.status.st_mode) in _SAVED_TYPES:
             yield entry
         if stat.S_ISDIR(entry.status.st_mode):
             with _open_at(directory, name, os.O_RDONLY | os.O_DIRECTORY) as child:
-                yield from _walk(child, entry.names)
+                yield from _walk(child, entry.names, is_skipped)
 
 
 @contextmanager

@@ -106,7 +106,7 @@ def test_an_applied_tree_and_a_patch_equal_a_local_run(tmp_path_factory, has_git
 @given(st.lists(STEPS, max_size=3), st.lists(st.lists(STEPS | GIT_STEPS, max_size=5), min_size=2, max_size=2))
 def test_each_branch_equals_a_local_run(tmp_path_factory, uncommitted, items) -> None:
     project = create_project(tmp_path_factory.mktemp("branch"))
-    shell(project, join(uncommitted) + "find . -type d -empty -not -path './.git/*' -not -name . -delete")
+    shell(project, join(uncommitted) + "find . -type d -empty -not -path './.git/*' -not -name . -delete; git add -A")
     before = describe_tree(project), (project / ".git/index").read_bytes(), shell(project, "git rev-parse HEAD")
     base = hash_tree(copy_project(project, "base"))
     run = ChangeRun(project, "fix")
@@ -146,7 +146,7 @@ def test_an_edit_that_keeps_the_size_and_the_time_comes_back(project) -> None:
 
 
 def test_a_file_that_has_not_travelled_survives_a_commit_of_everything(project) -> None:
-    run = ChangeRun(project, "fix", ("--exclude", "b"))
+    run = ChangeRun(project, "fix", ("--exclude", "b", "--no-history"))
     assert run.run(f"echo 2 >>a; {COMMIT}; git show --format= --name-only; git reset -q --hard") == "a\n"
     assert run.deliver()
     assert shell(project, "git diff --name-only HEAD fix/1") == "a\n"
@@ -403,7 +403,7 @@ def test_a_change_in_a_submodule_is_applied_or_refused_by_name(project, capsys) 
 @pytest.mark.parametrize(
     "script",
     [
-        "git init -q; echo one >a",
+        "git init -q; echo one >a; git add a",
         "git init -q --object-format=sha256; echo one >a; " + COMMIT,
         f"git init -q; echo one >a; {COMMIT}; {COMMIT}; mv .git ../full; rm a; "
         + "git clone -q --depth 1 file://$PWD/../full .",

@@ -12,6 +12,7 @@ from coterie.client.calls.client import Client
 from coterie.client.request import upload_tree
 from coterie.features.exec.local.records import Destination
 from coterie.features.exec.receive.local_files import LocalFiles
+from coterie.features.exec.send.lists.input_files import InputFiles
 from coterie.features.exec.send.tree import LocalTree
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie_protocols.errors import UserError
@@ -35,8 +36,8 @@ def deliver(name: str) -> LocalFiles:
     return files
 
 
-def pack(tmp_path: Path, tree: LocalTree, *include: str) -> set[str]:
-    tree.pack_source(tmp_path / "source.tar", tree.match_files("--include", include), ())
+def pack(tmp_path: Path, tree: LocalTree) -> set[str]:
+    tree.pack_source(tmp_path / "source.tar", tree.match_included(), ())
     with tarfile.open(tmp_path / "source.tar") as tar:
         return set(tar.getnames())
 
@@ -96,16 +97,16 @@ def test_private_files_stay_behind_at_any_depth(clone, tmp_path, monkeypatch, di
 
 def test_a_file_of_secrets_travels_only_if_it_is_named(clone, tmp_path) -> None:
     clone.write({"out/.env": "private"})
-    assert "out/.env" not in pack(tmp_path, LocalTree([]), "out")
+    assert "out/.env" not in pack(tmp_path, LocalTree([], included=["out"]))
     with pytest.raises(UserError, match="unmasked") as raised:
-        LocalTree([]).match_included(["out/.env"])
+        LocalTree([], included=["out/.env"]).match_included()
     assert "--secret-file out/.env" in raised.value.hint
 
 
 def pack_without(tmp_path: Path, *patterns: str) -> tuple[set[str], set[str]]:
     """Return the files of `--each-file` that are said to stay, and all names in the source tree."""
     tree = LocalTree([])
-    kept = tree.pack_source(tmp_path / "source.tar", (), tree.match_files("--each-file", patterns))
+    kept = tree.pack_source(tmp_path / "source.tar", (), InputFiles(tree, patterns).names)
     with tarfile.open(tmp_path / "source.tar") as tar:
         return kept, set(tar.getnames())
 
@@ -150,6 +151,6 @@ def test_a_file_that_hides_a_pattern_is_refused(tmp_path, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     for name in ("a.txt", "*.txt", "b[1].txt"):
         (tmp_path / name).touch()
-    assert LocalTree(()).match_files("--each-file", ["[*].txt", "b[1].txt"]) == ["*.txt", "b[1].txt"]
+    assert InputFiles(LocalTree(()), ["[*].txt", "b[1].txt"]).names == ["*.txt", "b[1].txt"]
     with pytest.raises(UserError, match="both a pattern and the name of a file"):
-        LocalTree(()).match_files("--each-file", ["*.txt"])
+        InputFiles(LocalTree(()), ["*.txt"])

@@ -47,6 +47,8 @@ class RepositoryFacts(NamedTuple):
     """The files whose uncommitted changes are in the source tree."""
     added: Sequence[str]
     """Those of them that are new, and staged."""
+    local_only: Sequence[str] = ()
+    """The files that `--include` has sent although no branch has them. They count as ignored."""
 
 
 def join_names(names: Iterable[str]) -> str:
@@ -73,6 +75,7 @@ class JobRepository:
         self._tracked = set(split_names(self._run("ls-files", "-z")))
         self.ignored = set(split_names(self._run("ls-files", "-z", "--others", "--ignored", "--exclude-standard")))
         """The submitted files that Git ignores."""
+        self.ignored.update(facts.local_only)
         self._git_dir = storage / "git"
         """No try changes this copy."""
         shutil.copytree(top / ".git", self._git_dir)
@@ -109,7 +112,9 @@ class JobRepository:
         """
         if facts.head:
             self._run("read-tree", "HEAD")
-        self._run("update-index", "-q", "--refresh", "--add", "-z", "--stdin", stdin=join_names(facts.added))
+        self._run(
+            "update-index", "-q", "--refresh", "--add", "--replace", "-z", "--stdin", stdin=join_names(facts.added)
+        )
         different = set(split_names(self._run("diff-files", "--name-only", "-z")))
         hidden = different.difference(facts.changed)
         self._run("update-index", "--skip-worktree", "-z", "--stdin", stdin=join_names(hidden))

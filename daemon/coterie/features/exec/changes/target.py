@@ -12,9 +12,9 @@ from coterie_protocols.errors import UserError
 
 _SETTINGS: Final = (
     *("core.hooksPath=/dev/null", "core.fsmonitor=false"),
-    *("core.splitIndex=false", "core.sparseCheckout=false", "index.sparse=false"),
+    *("core.splitIndex=false", "core.sparseCheckout=false", "index.sparse=false", "core.ignoreStat=false"),
 )
-"""Run no hook, and let a temporary index be one complete file."""
+"""Run no hook, and let a temporary index be one complete file that hides no edit."""
 
 
 class ChangeTarget(NamedTuple):

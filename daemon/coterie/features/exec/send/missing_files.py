@@ -36,12 +36,19 @@ def refuse_missing_files(
     for mention in mentions:
         refuse_output_path(mention.text, options.outputs, mention.script)
     _refuse_missing_repository(options, tree, mentions)
+    if options.setup and tree.unbranched:  # the set-up may create any other file that it names
+        named = find_in_command((), [options.setup])
+        mentions += (mention for mention in named if _is_untracked(tree, mention.text))
     covered = list(_list_covered(options))
     if options.each_file and len(items) == 1:  # there is no other item
         covered += items
     has_volumes = any(VOLUME_LABEL_PREFIX in labels for labels in options.on)
     missing = MissingFiles(tree, covered=covered, inputs=inputs, has_volumes=has_volumes)
     missing.refuse(chain(mentions, _find_in_items(template, items, tree) if options.each or options.each_row else ()))
+
+
+def _is_untracked(tree: LocalTree, path: str) -> bool:
+    return os.path.isfile(path) and os.path.relpath(path, tree.root) in tree.unbranched
 
 
 def _refuse_missing_repository(options: Options, tree: LocalTree, mentions: Sequence[Mention]) -> None:

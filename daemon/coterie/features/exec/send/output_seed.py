@@ -19,9 +19,7 @@ from coterie.features.exec.send.uploads import Uploads
 from coterie.formats.file_archive import FileEntry, UnreadableContent, add_entry, escape_name
 from coterie.formats.humanize import format_binary_size
 from coterie.source.extraction import stays_inside
-from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.relative_paths import is_within
-from coterie.source.value_files import EXCLUSION_REASON, find_value_files
 from coterie.source.work_tree import FILES_MAX
 from coterie_protocols.errors import UserError
 
@@ -45,7 +43,6 @@ class OutputSeed:
         self._options = options
         self._tree = tree
         self._states = [tree.to_name(options.state)] if options.state else []
-        self._committed = CommittedFiles()
         self.members: list[_Member] = []
         self.directories: list[str] = []
         """Those that start with their local files, by their names in the source tree."""
@@ -64,12 +61,12 @@ class OutputSeed:
                 print_message(f"--output {output} starts empty, because it has more than {limits}")
                 return
         self.directories.append(top)
-        private = find_value_files(self._tree.root, self._options.secret_file, names)
+        credentials = self._tree.find_credentials([name for name in names if not os.path.isdir(self._tree.root / name)])
         for name in names:
             path = self._tree.root / name
             below = name.removeprefix(f"{top}/")
-            if name in private and not self._committed.contains(path):
-                problem = EXCLUSION_REASON
+            if name in credentials:
+                problem = credentials[name]
             else:  # the job has a directory that is not below the current one in another place
                 problem = _explain_unsendable(path, below if os.path.isabs(output) else name)
             if problem:
@@ -79,11 +76,10 @@ class OutputSeed:
 
     def _walk(self, top: str) -> Iterator[tuple[str, os.stat_result]]:
         """Each directory precedes its content. No link is followed."""
-        for path in (self._tree.root / top).rglob("*"):
-            name = str(path.relative_to(self._tree.root))
-            if not is_within(name, self._states) and not self._tree.is_withheld(name):
+        for name, _ in self._tree.list_directory(top):
+            if not is_within(name, self._states) and self._tree.is_wanted(name):
                 with suppress(FileNotFoundError):  # it was deleted after it was listed
-                    yield name, path.lstat()
+                    yield name, os.lstat(f"{self._tree.root}/{name}")
 
     def upload(self, uploads: Uploads) -> None:
         with create_in_parts(

@@ -4,7 +4,7 @@ import json
 import os
 from collections.abc import Collection
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 from zipfile import ZipInfo
 
 from coterie.features.exec.artifact_parts import create_in_parts
@@ -27,6 +27,7 @@ from coterie.features.exec.changes.job_repository import (
 )
 from coterie.features.exec.changes.target import ChangeTarget, run_local_git
 from coterie.features.exec.invocation import BASE_ARTIFACT
+from coterie.features.exec.send.history import locate_git_file, pack_head, pack_history
 from coterie.features.exec.send.tree import append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.formats.humanize import format_binary_size
@@ -34,12 +35,17 @@ from coterie.source.git.git_command import query_git
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 
+if TYPE_CHECKING:
+    from coterie.features.exec.send.branch_files import BranchFiles
+
 _STATUS: Final = ("status", "--porcelain", "-z", "--no-renames", "--untracked-files=all", "--ignore-submodules=all")
 
 
 class _Uncommitted(NamedTuple):
-    changed: list[str]
+    written: list[str]
     added: list[str]
+    """Those of the `written` files that are new, and staged."""
+    deleted: list[str]
 
 
 def require_free_prefix(target: ChangeTarget) -> None:
@@ -52,58 +58,55 @@ def require_free_prefix(target: ChangeTarget) -> None:
             )
 
 
-def send_repository(uploads: Uploads, inputs: Collection[str], *, has_base: bool) -> None:
+def send_repository(
+    uploads: Uploads, inputs: Collection[str], branch_files: "BranchFiles | None", *, has_history: bool
+) -> None:
     """The source tree must be packed. `inputs` are the files of `--each-file`. Raise UserError or OSError."""
-    root = uploads.tree.root
+    tree = uploads.tree
+    root = tree.root
     head = query_git(root, "rev-parse", "--verify", "--quiet", "HEAD^{commit}")
-    uncommitted = _list_uncommitted(root, {*uploads.tree.packed, *inputs})
-    in_tree = [name for name in uncommitted.changed if name in uploads.tree.packed or not find_file(root, name)]
+    local_only = branch_files.local_only if branch_files else set[str]()
+    uncommitted = _list_uncommitted(root, {*tree.packed, *inputs} - local_only, is_for_branch=branch_files is not None)
+    pack = uploads.scratch / PACK_FILE
+    history = pack_history(tree, head, pack) if has_history or not head else pack_head(tree, head, pack)
     facts = RepositoryFacts(
-        head=head,
+        head=history.head,
         branch=query_git(root, "symbolic-ref", "--quiet", "HEAD"),
         object_format=query_git(root, "config", "--local", "extensions.objectFormat") or "sha1",
-        tags=_list_tags(root, head) if head else {},
-        shallow=_read_git_file(root, "shallow").split(),
+        tags=history.tags,
+        shallow=history.shallow,
         excludes=_read_excludes(root),
-        changed=in_tree,
-        added=[name for name in uncommitted.added if name in uploads.tree.packed],
+        changed=[*(name for name in uncommitted.written if name in tree.packed), *uncommitted.deleted],
+        added=[name for name in uncommitted.added if name in tree.packed],
+        local_only=sorted(local_only),
     )
-    pack = uploads.scratch / PACK_FILE
-    with pack.open("wb") as file:
-        tips = "".join(f"{tip}\n" for tip in (head, *facts.tags.values()) if tip)
-        # Several threads would choose different deltas each time, and an unchanged tree would be sent again.
-        run_local_git(root, "pack-objects", "--revs", "--stdout", "--quiet", "--threads=1", stdin=tips, out=file)
     files: dict[str, bytes | Path] = {FACTS_FILE: json.dumps(facts._asdict()).encode(), PACK_FILE: pack}
     append_to_source(uploads.source, [(f"{REPOSITORY_DIR}/{name}", content) for name, content in files.items()])
     if uploads.source.stat().st_size > uploads.blob_bytes_max:
         raise UserError(
             f"the source tree and the history of HEAD exceed {format_binary_size(uploads.blob_bytes_max)}",
-            "work in a shallow clone (git clone --depth 100), or increase blob_bytes_max on every machine",
+            "add --no-history, work in a shallow clone, or increase blob_bytes_max on every machine",
         )
-    if has_base:
-        _send_base(uploads, head, uncommitted.changed)
+    if branch_files is not None:
+        _send_base(uploads, head, uncommitted)
 
 
-def _list_uncommitted(root: Path, sent: Collection[str]) -> _Uncommitted:
+def _list_uncommitted(root: Path, sent: Collection[str], *, is_for_branch: bool) -> _Uncommitted:
     """A file that stays here, such as `.env`, counts as it was committed."""
-    changed: list[str] = []
-    added: list[str] = []
+    uncommitted = _Uncommitted([], [], [])
     for line in split_names(run_local_git(root, *_STATUS)):
-        name = line[3:]
+        state, name = line[:2], line[3:]
         is_nested_clone = name.endswith("/")
-        if not is_nested_clone and not is_reserved(name) and (name in sent or not find_file(root, name)):
-            changed.append(name)
-            added += [name] * ("A" in line[:2])
-    return _Uncommitted(list(dict.fromkeys(changed)), added)
-
-
-def _list_tags(root: Path, head: str) -> dict[str, str]:
-    listing = run_local_git(root, "for-each-ref", f"--merged={head}", "--format=%(refname) %(objectname)", "refs/tags")
-    return dict(line.split(" ") for line in listing.split("\n") if line)
-
-
-def _read_git_file(root: Path, name: str) -> str:
-    return _read_optional(root / run_local_git(root, "rev-parse", "--git-path", name).removesuffix("\n"))
+        if is_nested_clone or is_reserved(name):
+            continue
+        is_untracked_now = state == "D "  # after `git rm --cached`, the file is still here
+        if not find_file(root, name) or (is_for_branch and is_untracked_now):
+            uncommitted.deleted.append(name)
+        elif name in sent and not is_untracked_now:
+            uncommitted.written.append(name)
+            if "A" in state:
+                uncommitted.added.append(name)
+    return uncommitted
 
 
 def _read_optional(path: Path) -> str:
@@ -114,13 +117,15 @@ def _read_excludes(root: Path) -> str:
     """Later rules take precedence."""
     default = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "git", "ignore")
     personal = query_git(root, "config", "--path", "core.excludesFile") or default
-    return f"{_read_optional(root / personal)}\n{_read_git_file(root, 'info/exclude')}"
+    return f"{_read_optional(root / personal)}\n{_read_optional(locate_git_file(root, 'info/exclude'))}"
 
 
-def _send_base(uploads: Uploads, head: str, names: Collection[str]) -> None:
+def _send_base(uploads: Uploads, head: str, uncommitted: _Uncommitted) -> None:
     """With this artifact, any clone that has HEAD can create the branches."""
     root = uploads.tree.root
-    change = Change([Entry(name, None, read_version(find_file(root, name))) for name in names])
+    deleted = (Entry(name, None, None) for name in uncommitted.deleted)
+    written = (Entry(name, None, read_version(find_file(root, name))) for name in uncommitted.written)
+    change = Change([*deleted, *written])
     subject = "the uncommitted changes"
     with create_in_parts(
         BASE_ARTIFACT, subject, uploads.blob_bytes_max, lambda: uploads.archive, uploads.add_artifact

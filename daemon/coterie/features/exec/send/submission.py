@@ -17,7 +17,7 @@ from coterie.features.exec.invocation import (
 )
 from coterie.features.exec.options import Options, name_output
 from coterie.features.exec.placeholders import ItemKind, Template
-from coterie.features.exec.send.initial_state import refuse_private_seed, seed_named_state
+from coterie.features.exec.send.initial_state import seed_named_state, select_seed
 from coterie.features.exec.send.item_selection import select_items, warn_about_missing_hosts
 from coterie.features.exec.send.lists.chunks import Chunks
 from coterie.features.exec.send.lists.input_files import InputFiles
@@ -46,6 +46,7 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 
 if TYPE_CHECKING:
     from coterie.features.exec.local.done_file import DoneFile
+    from coterie.features.exec.send.branch_files import BranchFiles
     from coterie.features.exec.send.items import Items
     from coterie.features.exec.send.lists.inputs import InputPacker
     from coterie.features.exec.send.lists.unfinished import Unfinished
@@ -64,7 +65,9 @@ class Submission:
         self._done = done
         self._client = client
         self._options = options
-        self._tree = LocalTree(options.outputs, options.state, options.exclude, options.secret_file, options.done)
+        self._tree = LocalTree(
+            options.outputs, options.state, options.exclude, options.secret_file, options.done, options.include
+        )
         self._uploads = Uploads(client, self._tree, scratch)
         self._files = InputFiles(self._tree, options.each_file)
         _refuse_expanded_pattern(options)
@@ -94,8 +97,8 @@ class Submission:
         if self._files.outside and options.change_option:
             raise UserError(f"{options.change_option} cannot change files outside the project", "use --output")
         self._output_seed = self._select_output_seed()
-        optional = self._tree.select_optional(options.include, is_applied=options.apply)
-        self._included = self._tree.match_included(options.include, optional)
+        self._included = self._tree.match_included(self._tree.select_optional(is_applied=options.apply))
+        self._branch_files = self._select_branch_files()
         if options.host_rate:
             warn_about_missing_hosts(self.items)
         self._env = read_environment(options.env, options.env_file)
@@ -126,6 +129,13 @@ class Submission:
         seed = OutputSeed(options, self._tree)
         self._tree.seeded = seed.directories
         return seed
+
+    def _select_branch_files(self) -> "BranchFiles | None":
+        if self._options.branch is None:
+            return None
+        from coterie.features.exec.send.branch_files import BranchFiles  # slow to import
+
+        return BranchFiles(self._tree, self._included, self._files.inside, self._uploads.scratch)
 
     def _select_unfinished(self) -> "Unfinished | None":
         """A schedule gets all items with their keys, because each of its runs selects for itself."""
@@ -273,15 +283,18 @@ class Submission:
         self._files.require_free_names(self._tree.packed, self._tree.omitted)
         refuse_missing_files(options, self._tree, self._template, self.items, set(removed))
         if self._checks:
-            self._checks.refuse_in_files(self._tree.root / name for name in self._tree.packed)
+            self._checks.refuse_in_files(Path(self._tree.locate(name)) for name in self._tree.packed)
             self._checks.refuse_in_files(Path(self._files.locate(name)).resolve() for name in self._files.names)
+        if self._branch_files is not None:
+            self._branch_files.report()
         self._send_attributes()
         if self._requirements is not None:
             append_to_source(self._uploads.source, [(REQUIREMENTS_FILE, "\n".join(self._requirements).encode())])
         if self._has_repository:
             from coterie.features.exec.send.repository import send_repository  # slow to import
 
-            send_repository(self._uploads, self._files.inside, has_base=options.branch is not None)
+            has_history = not options.no_history and not self._tree.is_excluded(".git")
+            send_repository(self._uploads, self._files.inside, self._branch_files, has_history=has_history)
         return in_tree
 
     def _send_attributes(self) -> None:
@@ -308,12 +321,11 @@ class Submission:
         name = self._options.name
         text = self._builder.build_single(self._tree.to_name(state), has_seed=has_seed and not name)
         if name:
-            seed_named_state(self._client, name, directory if has_seed else None, str(directory))
+            seed_named_state(self._client, name, directory if has_seed else None, str(directory), self._tree)
         elif has_seed:
             from coterie.features.exec.seed import pack_seed  # slow to import
 
-            refuse_private_seed(directory)
-            pack_seed(directory, self._uploads.archive)
+            pack_seed(directory, self._uploads.archive, select_seed(self._tree, directory))
             self._uploads.add_artifact(SEED_ARTIFACT, self._uploads.archive)
         return text
 

@@ -17,7 +17,7 @@ from coterie.source.git.git_command import find_source_root, run_git_if_reposito
 from coterie.source.home_directories import contains_home
 from coterie.source.relative_paths import is_placeholder, is_within
 from coterie.source.selection import Selection
-from coterie.source.tree import fits_in_source, list_source_files, list_tracked_files
+from coterie.source.tree import fits_in_source
 from coterie.source.work_tree import FILES_MAX, LARGEST_FILES_SHOWN, TreeTooLarge
 from coterie_protocols.errors import UserError, format_truncated_list
 
@@ -35,29 +35,32 @@ class LocalTree(Selection):
         excluded: Sequence[str] = (),
         secret_files: Sequence[Path] = (),
         record: Path | None = None,
+        included: Sequence[str] = (),
     ) -> None:
         root = find_source_root(Path.cwd() / "command")
         if contains_home(root):
             raise UserError(f"every machine would get all of {root}", "run this in the command's own directory")
         self._outputs = [os.path.relpath(path, root) for path in outputs]
-        super().__init__(root, excluded, secret_files, self._outputs)
+        super().__init__(root, excluded, secret_files, included, self._outputs)
         self._states = [self.to_name(state)] if state else []
         self.omitted += self._states
         self.seeded: Sequence[str] = ()
         """The output directories that start with their local files."""
+        self.excluded_inputs: set[str] = set()
+        """The files that `--exclude` has taken out of `--each-file`."""
         if record is not None:
             self.omitted += (os.path.relpath(path, root) for path in (record, record.resolve()))
 
-    def select_optional(self, included: Iterable[str], *, is_applied: bool) -> list[str]:
+    def select_optional(self, *, is_applied: bool) -> list[str]:
         """Return the patterns of `--include` that need not add a file to the source tree.
 
-        Their files travel with an output directory, or the command is yet to create them for `--apply`.
+        Their files travel with an output directory or a state, or the command is yet to create them for `--apply`.
         """
-        names = {pattern: os.path.relpath(pattern, self.root) for pattern in included}
+        names = {pattern: os.path.relpath(pattern, self.root) for pattern in self.included}
         return [
             pattern
             for pattern, name in names.items()
-            if is_within(name, self.seeded) or (is_applied and not is_within(name, self.omitted))
+            if is_within(name, (*self.seeded, *self._states)) or (is_applied and not is_within(name, self.omitted))
         ]
 
     def pack_source(
@@ -69,12 +72,12 @@ class LocalTree(Selection):
         the tree has room for all of them, and so do those that are `added`. Return the names of those that stay.
         """
         self._refuse_hidden_sources()
-        sources = set(list_source_files(self.root))
-        for pattern in self.find_unused_exclusions(sources):
+        sources = set(self.sources)
+        for pattern in self.find_unused_exclusions(self.excluded_inputs):
             print_message(f"warning: --exclude {pattern!r} matches no file")
         sources -= {name for name in sources if name.endswith(".done") and _is_record(self.root / name)}
         selected = self.select(sources, added, removed)
-        tracked = list_tracked_files(self.root, self.select(sources.intersection(removed), ()))
+        tracked = self.select(filter(self.is_tracked, sources.intersection(removed)), ())
         candidates = selected | tracked
         candidates -= {name for name in tracked - selected if not self.has_content(name, candidates)}
         if tracked and fits_in_source(self.root, candidates, bytes_max):

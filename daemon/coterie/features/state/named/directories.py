@@ -12,6 +12,7 @@ from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.tree_stream import TreeDecoder, encode_tree
 from coterie.features.state.snapshots import Snapshot, StateDirectory
 from coterie.source.data_directories import DATA_DIR_FILES
+from coterie.source.walker import IsSkipped, walk
 from coterie.system.locations import get_large_temporary_dir
 from coterie_protocols.errors import BadMessage, UserError
 
@@ -43,15 +44,17 @@ class EncodedTree:
 
 
 @contextmanager
-def encode_directory(directory: Path) -> Generator[EncodedTree]:
+def encode_directory(directory: Path, is_skipped: IsSkipped = lambda _: False) -> Generator[EncodedTree]:
     """Yield a directory as a stream. Raise UserError."""
-    for parent, _, files in os.walk(directory):
-        if set(DATA_DIR_FILES).issubset(files):
+    for name, _ in walk(directory, is_skipped=is_skipped):
+        parent, last_part = os.path.split(f"{directory}/{name}")
+        if last_part in DATA_DIR_FILES and all(os.path.lexists(f"{parent}/{file}") for file in DATA_DIR_FILES):
             raise UserError(
                 f"{parent} has a daemon's key, and every machine can read state", "upload another directory"
             )
     with _open_scratch_database(get_large_temporary_dir()) as database:
-        source = StateDirectory(directory.resolve(), (), may_be_mapped=False)  # a new database has no stamps to doubt
+        # A new database has no stamps to doubt.
+        source = StateDirectory(directory.resolve(), (), may_be_mapped=False, is_skipped=is_skipped)
         source.check_limits()
         snapshot = source.take_snapshot(lambda _: False, database)
         yield EncodedTree(snapshot, encode_tree(database, snapshot.root))
@@ -69,9 +72,11 @@ def decode_directory(chunks: Iterable[bytes], directory: Path) -> None:
         restored.rename(directory)
 
 
-def upload_directory(client: "Client", selection: Mapping[str, object], directory: Path) -> "NamedStateDocument":
+def upload_directory(
+    client: "Client", selection: Mapping[str, object], directory: Path, is_skipped: IsSkipped = lambda _: False
+) -> "NamedStateDocument":
     client.post("/v1/states/check", None, timeout_s=TRANSFER_S_MAX, **selection)  # fail before a long read
-    with encode_directory(directory) as tree:
+    with encode_directory(directory, is_skipped) as tree:
         query = {**selection, "files": tree.snapshot.files, "size": tree.snapshot.size}
         state: NamedStateDocument = client.post_stream(_CONTENT_PATH, tree.chunks, TRANSFER_S_MAX, query)
     return state

@@ -148,7 +148,7 @@ class ChangeDelivery:
             branches.create(name, commit)
             self._branches[result.number] = _Branch(name, branches.describe_size(commit))
         if ignored := [flatten_line(entry.name) for entry in change.entries if entry.is_ignored]:
-            problem = f"a branch cannot have {format_names(ignored)}, which Git ignores"
+            problem = f"a branch cannot have {format_names(ignored)}, which Git ignores or only --include has sent"
             raise UserError(problem, "for the whole change, give `coterie output` --apply")
 
     def _describe(self, result: ItemResult) -> tuple[str, ...]:

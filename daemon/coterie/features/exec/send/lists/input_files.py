@@ -2,14 +2,15 @@
 
 import glob
 import os
-from collections.abc import Collection, Iterable, Iterator
+import shlex
+from collections.abc import Collection, Iterable
 from itertools import takewhile
 from pathlib import Path
 
 from coterie.features.exec.send.tree import LocalTree
-from coterie.source.relative_paths import is_in_git, is_within
-from coterie.source.selection import refuse_home
-from coterie_protocols.errors import UserError
+from coterie.source.relative_paths import is_within
+from coterie.source.selection import build_no_match_error, refuse_home
+from coterie_protocols.errors import UserError, format_truncated_list
 
 
 class InputFiles:
@@ -22,31 +23,49 @@ class InputFiles:
         self._tree = tree
         self.outside: dict[str, str] = {}
         """The path of each such file, by its name."""
-        names: list[str] = []
-        for pattern in map(os.path.expanduser, patterns):
-            prefix = _find_prefix(pattern)
-            if tree.contains(prefix):
-                names += tree.match_files("--each-file", [pattern])
-            else:
-                names += self._add_outside(pattern, prefix)
+        names = [name for pattern in patterns for name in self._match(os.path.expanduser(pattern))]
         self.names = list(dict.fromkeys(names))
         self.inside = [name for name in self.names if name not in self.outside]
 
     def locate(self, name: str) -> str:
-        return self.outside.get(name) or f"{self._tree.root}/{name}"
+        return self.outside.get(name) or self._tree.locate(name)
 
-    def _add_outside(self, pattern: str, prefix: str) -> list[str]:
-        names: list[str] = []
-        for path in _match(pattern, prefix):
-            if self._tree.is_private_or_output(path):
-                continue
-            name = self._tree.to_name(os.path.relpath(path, prefix))
-            if self.outside.setdefault(name, path) != path:
-                raise UserError(f"{path} and {self.outside[name]} would be the same item", "use one pattern for both")
-            names.append(name)
-        if not names:
-            raise UserError(f"--each-file {pattern!r} matches no file", "check the pattern")
-        return names
+    def _match(self, pattern: str) -> list[str]:
+        tree = self._tree
+        prefix = _find_prefix(pattern)
+        if tree.contains(prefix):
+            items = {name: name for name in tree.match_files("--each-file", pattern)}
+        else:
+            items = self._match_outside(pattern, prefix)
+        # An exclusion can name a file where it is, or as the command sees it.
+        excluded = tree.select_excluded_files({*items, *items.values()})
+        tree.excluded_inputs |= excluded
+        found = [name for name, item in items.items() if name not in excluded and item not in excluded]
+        if not found:
+            raise build_no_match_error("--each-file", pattern)
+        sent = tree.withhold_credentials(found, follows_links=True)
+        if not sent:
+            paths = [tree.to_item(name) for name in found]
+            raise UserError(
+                f"--each-file {pattern!r} matches only files of credentials: {format_truncated_list(paths)}",
+                f"to send one that is in the project, add its exact path: --include {shlex.quote(paths[0])}",
+            )
+        if not tree.contains(prefix):
+            for name in sent:
+                self._add_outside(items[name], os.path.normpath(f"{tree.root}/{name}"))
+        return [items[name] for name in sent]
+
+    def _match_outside(self, pattern: str, prefix: str) -> dict[str, str]:
+        """Return the item of each file."""
+        tree = self._tree
+        if not os.path.isfile(pattern):
+            refuse_home(prefix)
+        names = tree.match_files("--each-file", pattern, may_be_outside=True)
+        return {name: tree.to_name(os.path.relpath(f"{tree.root}/{name}", prefix)) for name in names}
+
+    def _add_outside(self, name: str, path: str) -> None:
+        if self.outside.setdefault(name, path) != path:
+            raise UserError(f"{path} and {self.outside[name]} would be the same item", "use one pattern for both")
 
     def require_free_names(self, packed: Collection[str], omitted: Collection[str]) -> None:
         """An item's file must not take the place of the project's. `packed` has the names of the source tree."""
@@ -69,14 +88,3 @@ def _find_prefix(pattern: str) -> str:
     parts = Path(pattern).parts[:-1]
     fixed = parts if os.path.exists(pattern) else takewhile(lambda part: glob.escape(part) == part, parts)
     return str(Path(*fixed))
-
-
-def _match(pattern: str, prefix: str) -> Iterator[str]:
-    if os.path.isfile(pattern):
-        yield os.path.abspath(pattern)
-        return
-    refuse_home(prefix)
-    paths = map(str, Path(pattern).rglob("*")) if os.path.isdir(pattern) else glob.glob(pattern, recursive=True)
-    for path in sorted(filter(os.path.isfile, paths)):
-        if not is_in_git(Path(path)):
-            yield os.path.abspath(path)

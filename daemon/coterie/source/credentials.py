@@ -1,0 +1,41 @@
+"""Recognizes files of credentials by their names, and private keys by their content."""
+
+import os
+import re
+from typing import Final
+
+KEY_SEARCH_BYTES: Final = 16 * 1024
+"""A key can follow a chain of certificates in its file."""
+_DOTENV: Final = re.compile(r"\.env(rc)?([^a-z].*)?|.+\.env", re.DOTALL)
+_EXAMPLE: Final = re.compile(r"(.*[._-])?(example|sample|template|tmpl|tpl|dist)(\.env)?")
+_USUAL_NAME: Final = re.compile(
+    r"[._]netrc|\.(npmrc|pypirc|pgpass|git-credentials|s3cfg|vault-token)|credentials\.json|client_secret.*\.json"
+    r"|secrets\.toml|id_(rsa|dsa|ecdsa|ed25519)(_sk)?|.+\.(p12|pfx|jks)"
+)
+_USUAL_PLACE: Final = re.compile(r"(^|/)\.((aws|ssh|gnupg|kube)/|docker/config\.json$)")
+_PRIVATE_KEY: Final = re.compile(
+    rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----(\r?\n|\\[rn])(\s|\\[rn])*+[A-Za-z0-9]"
+)
+"""In JSON, the line ends are escaped. A program that only mentions the header has no key after it."""
+_OTHER_PRIVATE_KEY: Final = re.compile(rb"(#.*\n)*+(PuTTY-User-Key-File-|AGE-SECRET-KEY-1)")
+
+
+def has_credentials_name(name: str) -> bool:
+    """`name` is a file's path in its tree."""
+    name = name.lower()
+    last_part = name.rpartition("/")[2]
+    if _DOTENV.fullmatch(last_part) and not _EXAMPLE.fullmatch(last_part):
+        return True
+    return bool(_USUAL_NAME.fullmatch(last_part) or _USUAL_PLACE.search(name))
+
+
+def has_private_key(path: str) -> bool:
+    """Follow no link. A file that cannot be read cannot be sent either."""
+    if os.path.islink(path) or not os.path.isfile(path):
+        return False
+    try:
+        with open(path, "rb", buffering=0) as file:
+            start = file.read(KEY_SEARCH_BYTES)
+    except (FileNotFoundError, PermissionError):
+        return False
+    return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start))
