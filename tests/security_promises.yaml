@@ -320,10 +320,23 @@
         - test_rules_for_a_clone_and_a_shared_secret_exclude_each_other_in_any_order
     - promise: >-
         Uncommitted `.secrets`, `.vars` and `.env` files stay out of a source tree, also in subdirectories and nested
-        clones, unless `coterie exec` names them.
+        clones.
       tests:
         - test_value_files_enter_a_source_tree_only_as_committed
         - test_value_files_are_excluded_in_subdirectories_and_nested_clones
+    - promise: >-
+        Untracked files of credentials stay on the submitter, unless `--include` has their exact paths.
+      tests:
+        - test_untracked_credentials_stay_behind_and_are_named
+        - test_credentials_are_no_items
+        - test_an_output_starts_without_credentials
+        - test_maps_and_workflows_leave_credentials_behind
+    - promise: >-
+        An excluded file is in no history that travels, and a branch has no untracked file or hidden edit.
+      tests:
+        - test_an_excluded_file_is_in_no_history_that_travels
+        - test_untracked_files_stay_behind_and_are_named
+        - test_a_branch_has_no_hidden_edit
     - promise: >-
         Code from a fork cannot read stored secrets.
       tests:

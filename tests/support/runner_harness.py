@@ -15,7 +15,7 @@ from coterie.actions.runner.runner import LocalRunner, TaskServices
 from coterie.node.peer.artifact_store import BlobArtifactStore
 from coterie.node.store.blobs import FileBlobs
 from coterie.sandbox.isolation.job_processes import Grace
-from coterie.source.tree import pack_source
+from coterie.source.tree import pack_directory
 from coterie_protocols.clock.ops import Placement, RunId, Status
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid
@@ -138,7 +138,7 @@ class RunnerHarness:
         for name, text in files.items():
             (root / name).parent.mkdir(parents=True, exist_ok=True)
             (root / name).write_text(text)
-        pack_source(root, self.directory / "packed.tar")
+        pack_directory(root, self.directory / "packed.tar")
         return self.blobs.put_file(self.directory / "packed.tar")
 
     async def run_with_files(self, files: Mapping[str, str], steps: str, job: str = "") -> TaskResult:

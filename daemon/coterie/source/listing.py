@@ -26,7 +26,11 @@ class Tracking(Enum):
 
 
 _TRACKING_BY_TAG: Final = {"?": Tracking.UNTRACKED, "H": Tracking.TRACKED, "M": Tracking.TRACKED}
-"""The other tags of `git ls-files -v` mark hidden files."""
+
+
+def read_tag(entry: str) -> Tracking:
+    """`entry` is from `git ls-files -v`, whose other tags all mark hidden files."""
+    return _TRACKING_BY_TAG.get(entry[0], Tracking.HIDDEN)
 
 
 def list_unignored(root: Path) -> Iterator[tuple[str, Tracking]]:
@@ -61,7 +65,7 @@ def _list_in_git(root: Path, prefix: str, depth: int) -> Iterator[tuple[str, Tra
             if depth and os.path.exists(f"{path}/.git"):
                 yield from _list_in_git(Path(path), f"{prefix}{name}/", depth - 1)
         else:
-            yield prefix + name, _TRACKING_BY_TAG.get(entry[0], Tracking.HIDDEN)
+            yield prefix + name, read_tag(entry)
 
 
 def _list_outside_git(root: Path) -> Iterator[tuple[str, Tracking]]:

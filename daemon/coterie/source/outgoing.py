@@ -2,7 +2,7 @@
 
 | Files | Stay behind |
 |---|---|
-| `.git`, and the data directories of daemons | Always |
+| `.git`, and the data directories of daemons | Always, except for a `.git` in a state |
 | Those that the user has excluded | Unless the user has included a part of them |
 | Those that an ignore rule matches | Only from the source tree |
 | Files of secrets and variables, such as `.env` | Unless they are as they were committed |

@@ -46,10 +46,6 @@ class Selection(Outgoing):
     def contains(self, path: str) -> bool:
         return not is_within(os.path.relpath(path, self.root), [".."])
 
-    def locate(self, name: str) -> str:
-        """Return the path from which a file's content is sent."""
-        return self.substitutes.get(name) or f"{self.root}/{name}"
-
     def is_private_or_output(self, path: str) -> bool:
         """Return whether a file never travels with the others, wherever it is."""
         name = os.path.relpath(path, self.root)

@@ -13,7 +13,7 @@ from coterie.cli.render.output import print_message
 from coterie.features.exec.changes.job_repository import join_names, split_names
 from coterie.features.exec.changes.target import run_local_git
 from coterie.features.exec.send.tree import LocalTree
-from coterie.source.listing import Tracking
+from coterie.source.listing import Tracking, read_tag
 from coterie.source.relative_paths import is_within, list_parents
 from coterie.source.work_tree import parse_gitlinks
 from coterie_protocols.errors import UserError, format_truncated_list
@@ -30,10 +30,11 @@ class BranchFiles:
 
     def __init__(self, tree: LocalTree, included: Collection[str], inputs: Collection[str], scratch: Path) -> None:
         self._tree = tree
-        listing = run_local_git(tree.root, "ls-files", "--stage", "-z")
-        self._index = {entry.partition("\t")[2]: entry for entry in split_names(listing)}
-        self._modules = list(parse_gitlinks(listing))
-        edited = self._restore_hidden(scratch / "committed")
+        tagged = split_names(run_local_git(tree.root, "ls-files", "--stage", "-v", "-z"))
+        self._index = {entry.partition("\t")[2]: entry[2:] for entry in tagged}
+        self._modules = list(parse_gitlinks(join_names(self._index.values())))
+        hidden = [entry.partition("\t")[2] for entry in tagged if read_tag(entry) is Tracking.HIDDEN]
+        edited = self._restore_hidden([name for name in hidden if name in tree.sources], scratch / "committed")
         tree.substitutes = {name: path for name, path in edited.items() if name not in tree.requested}
         for name in tree.substitutes:
             tree.withheld.pop(name, None)  # as it was committed, even a file of credentials travels
@@ -68,12 +69,9 @@ class BranchFiles:
                 f"commit them there and here; to send them anyway, add --include {shlex.quote(path)}",
             )
 
-    def _restore_hidden(self, directory: Path) -> dict[str, str]:
+    def _restore_hidden(self, hidden: Collection[str], directory: Path) -> dict[str, str]:
         """Write the committed version of each file that has a hidden edit into `directory`, and return their paths."""
         root = self._tree.root
-        hidden = [
-            name for name, state in self._tree.sources.items() if state is Tracking.HIDDEN and name in self._index
-        ]
         if not hidden:
             return {}
         directory = directory.absolute()

@@ -9,11 +9,17 @@ from coterie.client.calls.client import Client
 from coterie.features.exec.send.tree import LocalTree
 from coterie.source.outgoing import is_default_value_file
 from coterie.source.relative_paths import list_parents
-from coterie.source.walker import IsSkipped
+from coterie.source.walker import IsSkipped, walk
 from coterie_protocols.errors import UserError, format_truncated_list
 
 if TYPE_CHECKING:
     from coterie.formats.documents import NamedStateDocument
+
+
+def list_seed(tree: LocalTree, seed: Path) -> list[str]:
+    """Return the names of its files that are not excluded. Unlike other directories, a state keeps its `.git`."""
+    entries = walk(tree.root, tree.to_name(str(seed)))
+    return [name for name, is_directory in entries if not is_directory and tree.is_wanted(name)]
 
 
 def select_seed(tree: LocalTree, seed: Path) -> IsSkipped:
@@ -23,7 +29,7 @@ def select_seed(tree: LocalTree, seed: Path) -> IsSkipped:
     without them.
     """
     top = tree.to_name(str(seed))
-    files = [name for name, is_directory in tree.list_directory(top) if not is_directory and tree.is_wanted(name)]
+    files = list_seed(tree, seed)
     if paths := sorted(map(tree.to_item, tree.find_credentials(files))):
         if any(map(is_default_value_file, paths)):
             hint = "move files of secrets out of it, and name them with --secret-file"

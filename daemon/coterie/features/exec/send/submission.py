@@ -17,7 +17,7 @@ from coterie.features.exec.invocation import (
 )
 from coterie.features.exec.options import Options, name_output
 from coterie.features.exec.placeholders import ItemKind, Template
-from coterie.features.exec.send.initial_state import seed_named_state, select_seed
+from coterie.features.exec.send.initial_state import list_seed, seed_named_state, select_seed
 from coterie.features.exec.send.item_selection import select_items, warn_about_missing_hosts
 from coterie.features.exec.send.lists.chunks import Chunks
 from coterie.features.exec.send.lists.input_files import InputFiles
@@ -283,7 +283,8 @@ class Submission:
         self._files.require_free_names(self._tree.packed, self._tree.omitted)
         refuse_missing_files(options, self._tree, self._template, self.items, set(removed))
         if self._checks:
-            self._checks.refuse_in_files(Path(self._tree.locate(name)) for name in self._tree.packed)
+            local = (name for name in self._tree.packed if name not in self._tree.substitutes)
+            self._checks.refuse_in_files(self._tree.root / name for name in local)
             self._checks.refuse_in_files(Path(self._files.locate(name)).resolve() for name in self._files.names)
         if self._branch_files is not None:
             self._branch_files.report()
@@ -311,7 +312,8 @@ class Submission:
         state = self._options.state
         if self._checks:
             self._checks.refuse_in_seed(member.path for member in members)
-            self._checks.refuse_in_seed(Path(state).absolute().rglob("*") if state else ())
+            state_files = list_seed(self._tree, Path(state)) if state else []
+            self._checks.refuse_in_seed(self._tree.root / name for name in state_files)
         if self._output_seed and members:
             self._output_seed.upload(self._uploads)
         if not state:

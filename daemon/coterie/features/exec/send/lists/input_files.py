@@ -28,7 +28,7 @@ class InputFiles:
         self.inside = [name for name in self.names if name not in self.outside]
 
     def locate(self, name: str) -> str:
-        return self.outside.get(name) or self._tree.locate(name)
+        return self.outside.get(name) or self._tree.substitutes.get(name) or f"{self._tree.root}/{name}"
 
     def _match(self, pattern: str) -> list[str]:
         tree = self._tree
