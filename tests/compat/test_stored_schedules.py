@@ -10,6 +10,7 @@ import pytest
 
 from bench.installations import install_versions
 from coterie import Client
+from coterie.client.calls.connection import RequestRejected
 from support.exec_user import WAIT_S_MAX, User
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 from support.stored_schedules import ARCHIVE
@@ -130,9 +131,8 @@ def test_the_items_of_a_map_in_batches_stay_readable_and_its_rerun_says_what_to_
     *_, first = [run["run"] for run in stored.alice.client.runs(50)["runs"] if run["workflow"] == "words"]
     run = Client(stored.alice.socket).run(first)
     assert [(item.input, item.result) for item in run.items("shout")] == [("a", "a!"), ("b", "b!")]
-    rerun = stored.alice.wait_until_finished(run.rerun().id, WAIT_S_MAX)
-    assert rerun["status"] == "failure"
-    assert "coterie trigger -w words" in rerun["jobs"][0]["reason"]
+    with pytest.raises(RequestRejected, match="coterie trigger -w"):
+        run.rerun()
 
 
 def test_batches_that_an_earlier_member_starts_are_left_to_it(mixed) -> None:

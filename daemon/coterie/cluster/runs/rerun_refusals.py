@@ -12,7 +12,7 @@ from coterie_protocols.scheduling.runs.stored_kinds import has_batches, read_run
 def find_rerun_refusal(run: Run, replica: ReplicaQueries, blobs: Blobs | None) -> UserError | None:
     if run.submission is None or not has_batches(run.submission.op):
         return find_fork_refusal(run, replica, blobs)
-    hint = "submit the workflow again"
+    hint = "submit the workflow again, or start its schedule with `coterie trigger -w NAME`"
     if read_run_kind(run.submission.op) == "batches":
         hint = (
             f"get its output and its remaining items: coterie output {run.id[:RUN_CHARS_SHOWN]} --failed rest.txt; "
