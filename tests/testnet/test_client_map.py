@@ -31,8 +31,8 @@ def cluster(tmp_path_factory):
 class Project:
     def __init__(self, cluster: ThreeDaemonCluster, directory: Path) -> None:
         self.directory = directory
-        self._env = {**os.environ, "COTERIE_SOCKET": str(cluster.founder.socket)}
-        self._env.pop("PYTHONPATH", None)
+        self.env = {**os.environ, "COTERIE_SOCKET": str(cluster.founder.socket)}
+        self.env.pop("PYTHONPATH", None)
         directory.mkdir()
 
     def start(self, text: str, *arguments: str, is_script: bool = False, **streams) -> subprocess.Popen:
@@ -40,7 +40,7 @@ class Project:
         (self.directory / "script.py").write_text(text if is_script else "")
         command = [sys.executable, *(["script.py"] if is_script else ["-c", text]), *arguments]
         streams = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams}
-        return subprocess.Popen(command, cwd=self.directory, env=self._env, text=True, **streams)
+        return subprocess.Popen(command, cwd=self.directory, env=self.env, text=True, **streams)
 
     def run(self, text: str, *arguments: str, is_script: bool = False) -> tuple[str, str]:
         with self.start(text, *arguments, is_script=is_script) as process:
@@ -63,6 +63,49 @@ def test_ordinary_functions_give_the_results_that_they_give_locally(project, is_
     stdout, stderr = project.run(Path(mapped_functions.__file__).read_text(), is_script=is_script)
     assert stdout.splitlines() == list(mapped_functions.CASES)
     assert stderr == ""
+
+
+@pytest.mark.parametrize(
+    ("script", "directory", "is_repository"),
+    [
+        ("scripts/map.py", ".", True),
+        ("scripts/map.py", ".", False),
+        ("scripts/map.py", "sub", True),
+        ("map.py", "sub", True),
+    ],
+)
+def test_a_function_runs_in_the_callers_directory(project, script: str, directory: str, is_repository: bool) -> None:
+    for name in (".", "scripts", "sub"):
+        (project.directory / name / "data").mkdir(parents=True)
+        (project.directory / name / "data" / "name").write_text(name)
+    path = project.directory / script
+    path.with_name("helper.py").write_text("def read(name):\n    return open(name).read()\n")
+    text = """
+        import os, coterie, helper
+
+        START = os.getcwd()
+
+        def read(name):
+            open("trace", "w").close()
+            return helper.read(os.path.join(START, name, "name"))
+
+        if __name__ == "__main__":
+            for function in (read, lambda name: read(name)):
+                print(*coterie.Client().map(function, ["data"], discard=["/trace"]))
+    """
+    path.write_text(dedent(text))
+    if is_repository:
+        subprocess.run(["git", "init", "-q"], cwd=project.directory, check=True)
+    result = subprocess.run(
+        [sys.executable, path],
+        cwd=project.directory / directory,
+        env=project.env,
+        capture_output=True,
+        text=True,
+        timeout=WAIT_S_MAX,
+        check=False,
+    )
+    assert result.stdout.split() == [directory] * 2, result.stderr
 
 
 def test_a_failed_item_raises_in_its_turn_or_is_a_value(project) -> None:

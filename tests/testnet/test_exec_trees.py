@@ -123,7 +123,7 @@ def test_a_server_from_the_set_up_sees_the_files_of_each_try(user) -> None:
 @pytest.mark.parametrize("start", ["sleep 600", "setsid sleep 600", "setsid sh -c 'sleep 600 & wait'"])
 def test_the_processes_of_a_try_end_with_it(user, start) -> None:
     script = f"""
-        for pid in $(cat "$RUNNER_TEMP/pids" 2>/dev/null); do if kill -0 "$pid" 2>/dev/null; then exit 1; fi; done
+        for pid in $(cat "$RUNNER_TEMP/pids" 2>/dev/null); do if grep -sv ") Z " "/proc/$pid/stat"; then exit 1; fi; done
         {start} >/dev/null 2>&1 & echo $! >>"$RUNNER_TEMP/pids"
     """
     run_list(user, "--jobs 1", script)
@@ -133,6 +133,20 @@ def test_the_processes_of_a_try_end_with_it(user, start) -> None:
 def test_a_file_that_is_still_being_written_fails_its_try(user) -> None:
     _, stderr = user.run("--output", "out", "sh", "-c", "(echo half; sleep 600) >out/result &", code=1)
     assert "out/result" in stderr
+
+
+@on("bwrap")
+@pytest.mark.parametrize("items", [(), ("--each", "list")], ids=["one", "list"])
+def test_a_process_that_could_still_write_a_result_fails_its_try(user, items) -> None:
+    script = "(sleep 600; echo late >out/result) >/dev/null 2>&1 &"
+    assert "`wait`" in user.run(*items, "--output", "out", "sh", "-c", script, code=1)[1]
+    user.run(*items, "--output", "out", "sh", "-c", "sleep 600 & kill $!")
+
+
+@on("bwrap")
+@pytest.mark.parametrize("items", [(), ("--each", "list")], ids=["one", "list"])
+def test_a_temporary_file_that_a_variable_names_is_kept(user, items) -> None:
+    assert "/tmp/named" in user.run(*items, "--env", "OUT=/tmp/named", "sh", "-c", "echo >$OUT", code=LEFT)[1]
 
 
 def test_an_item_sees_only_its_own_input(user) -> None:
@@ -164,6 +178,7 @@ def test_what_one_command_leaves_is_kept(user) -> None:
         ("echo 1 >src/$1x", "--apply"),
         ("echo 1 >$1x.log", "--discard '*.log'"),
         ("echo 1 >/tmp/result", "--discard /tmp/result"),
+        ("sort -o/tmp/sorted list", "--discard /tmp/sorted"),
         ("echo 1 >~/result", "--discard '~/result'"),
     ],
 )

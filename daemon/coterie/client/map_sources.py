@@ -43,7 +43,8 @@ class MapSources:
             raise UserError(error.message.replace("--include", "include"), _translate(error.hint)) from None
         skipped = selection.pack(tar, selection.select(selection.sources, added), added).skipped
         # A function can name the by-products that it writes, and a run in this process may have left them here.
-        covered = [path for pattern in self.discard for path in glob.glob(f"{glob.escape(str(root))}/{pattern}")]
+        starts = {glob.escape(str(start)) for start in (root, Path.cwd())}
+        covered = [path for start in starts for pattern in self.discard for path in glob.glob(f"{start}/{pattern}")]
         missing = MissingFiles(selection, covered=covered, has_volumes=self.has_volumes, format_option=_format_option)
         literals = chain.from_iterable(_find_literals(function, selection) for function in self.functions)
         missing.refuse(chain(literals, self._find_in_arguments()))

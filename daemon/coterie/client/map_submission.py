@@ -1,5 +1,6 @@
 """Submits the call of `Client.map` as a run that has only a list."""
 
+import os
 import warnings
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
@@ -64,6 +65,10 @@ def submit_map(
         return None
     sender = Sender(calls)
     prepared = prepare(workflow, None if isinstance(source, bool) else Path(source), sender)
+    if isinstance(prepared.requirements, str | os.PathLike):  # they are beside the modules, also in a wider tree
+        prepared = replace(prepared, requirements=prepared.tree.resolve() / prepared.requirements)
+    if source is not False:
+        prepared = prepared.enter_working_dir(may_widen=source is True)
     env = read_env(options.get("env", ()))
     secrets = read_secrets(calls, options.get("secrets", ()), options.get("reveal_secrets", ()), prepared.tree)
     sources = prepared.select_sources(options.get("include", ()), options.get("exclude", ()))

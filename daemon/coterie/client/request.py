@@ -43,6 +43,19 @@ class PreparedWorkflow:
     has_tree: bool = True
     """False if the functions travel by value from a directory that must not."""
 
+    def enter_working_dir(self, *, may_widen: bool) -> "PreparedWorkflow":
+        """Let the functions run in this process's directory. If the tree lacks that, use the project that has both."""
+        imported, working = self.tree.resolve(), Path.cwd()
+        tree = imported
+        if may_widen and self.root is not None and not working.is_relative_to(imported):
+            tree = _find_common_project(imported, working) or imported
+        if not working.is_relative_to(tree):
+            return self
+        for config in self._iter_calls(self.document["steps"]):
+            config["import_dir"] = str(imported.relative_to(tree))
+            config["working_dir"] = str(working.relative_to(tree))
+        return replace(self, tree=tree)
+
     @property
     def root(self) -> Path | None:
         """The source tree to upload, or None if no step needs it."""
@@ -191,6 +204,14 @@ def _resolve_import_path(name: str, names: Mapping[str, str]) -> str:
 
 
 # --- source tree detection ---
+
+
+def _find_common_project(imported: Path, working: Path) -> Path | None:
+    from coterie.source.git.git_command import find_source_root
+    from coterie.source.home_directories import contains_home
+
+    project = find_source_root(working / "script.py")
+    return project if imported.is_relative_to(project) and not contains_home(project) else None
 
 
 def _find_file_root(path: Path, root_dir: Path, document: "Mapping[str, Json]") -> Path:

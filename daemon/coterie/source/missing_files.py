@@ -27,6 +27,8 @@ _SYSTEM_DIRS: Final = (
     *("/var/cache", "/var/lib", "/var/log", "/var/run"),
 )
 """Each machine has its own files there."""
+_PROCESS_DIRS: Final = ("/dev/stdin", "/dev/stdout", "/dev/stderr", "/dev/fd", "/proc")
+"""Their links lead to the files of whichever process follows them."""
 _GENERATED_DIRS: Final = frozenset({"node_modules", "__pycache__"})
 
 
@@ -71,6 +73,8 @@ class MissingFiles:
         missing: dict[str, Mention] = {}
         for mention in dict.fromkeys(mentions):
             if "\0" in mention.text or len(mention.text) > PATH_CHARS_MAX:
+                continue
+            if is_within(mention.text, _PROCESS_DIRS):
                 continue
             if mention.text.startswith("/"):
                 self._refuse_project_path(mention)

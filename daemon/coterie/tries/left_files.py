@@ -21,7 +21,7 @@ NAMES_MAX: Final = 5
 NAME_CHARS_MAX: Final = 200
 _BY_PRODUCT: Final = re.compile(rf"\..*|{BYTECODE_DIR}|node_modules|.*\.egg-info", re.DOTALL)
 _TOP_OF_PATH: Final = re.compile(r"(~/|/var/tmp/|/tmp/|(\.\./)*)[^/]*")
-_TEMPORARY_PATH: Final = re.compile(r"""(?<![\w./~$}-])(?:/var)?/tmp/[^\s'"`;|&<>(),]+""")
+_TEMPORARY_PATH: Final = re.compile(r"""(?<![\w./~$}-])(?:-\w+)?((?:/var)?/tmp/[^\s'"`;|&<>(),]+)""")
 
 
 class Rules(NamedTuple):

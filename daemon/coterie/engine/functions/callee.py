@@ -4,6 +4,7 @@ Worker processes import this module, so it may depend only on the standard libra
 """
 
 import json
+import os
 import sys
 from collections.abc import Callable
 from functools import lru_cache
@@ -54,6 +55,12 @@ _IS_CHANGED: Final[dict[str, bool]] = {}
 
 def _load(message: dict[str, Any]) -> Callable[..., Any]:
     source_dir = message["source_dir"]
+    if source_dir is not None:
+        if message["working_dir"] != ".":
+            working_dir = Path(source_dir, message["working_dir"])
+            working_dir.mkdir(parents=True, exist_ok=True)  # Git may ignore it
+            os.chdir(working_dir)
+        source_dir = str(Path(source_dir, message["import_dir"]))
     if message["code"] is None:
         function = _import_function(message["function"], source_dir)
     else:

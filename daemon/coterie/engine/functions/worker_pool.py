@@ -50,6 +50,9 @@ class WorkerCall:
     checksums: Mapping[str, Json] = field(default_factory=dict[str, Json])
     """See `global_values.py`."""
     requires_same_globals: bool = False
+    import_dir: str = "."
+    working_dir: str = "."
+    """Both are relative to the source tree."""
     shared_config: object = None
     """An object that is the same for the items of a map that have the same function and arguments."""
     is_load: bool = False
@@ -67,6 +70,8 @@ class WorkerCall:
             "code": self.code,
             "checksums": self.checksums,
             "requires_same_globals": self.requires_same_globals,
+            "import_dir": self.import_dir,
+            "working_dir": self.working_dir,
             "args": self.args,
             "kwargs": self.kwargs,
             "results": dict(self.results),

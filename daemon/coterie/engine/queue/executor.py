@@ -148,8 +148,9 @@ def _create_trees(work: JobAssignment, settings: dict[str, Any]) -> tuple[Trees,
     set_up = SetUp(work.checkout)
     needs = Needs(has_own_files=True, needs_checkout_path=packages.has_editable(home), is_serial=settings["is_serial"])
     trees = Trees(set_up, needs, work.temporary / ".coterie-trees", Separation(settings["separation"]))
-    rules = Rules(discard=work.own_step.config["discard"], is_strict=work.queue is not None and work.queue.is_strict)
     config = work.own_step.config["step"].get("config", {})
+    is_strict = work.queue is not None and work.queue.is_strict
+    rules = Rules(config.get("working_dir", "."), discard=work.own_step.config["discard"], is_strict=is_strict)
     return trees, LeftFiles(
         set_up, home, rules, json.dumps([config.get("args"), config.get("kwargs")], ensure_ascii=False)
     )

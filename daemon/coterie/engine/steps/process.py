@@ -65,6 +65,8 @@ class ProcessConfig(BaseModel):
     requires_same_globals: SkipJsonSchema[bool] = Field(
         default=False, description="The client sets it for the items of a map. Other steps only warn of a difference."
     )
+    import_dir: SkipJsonSchema[str] = Field(default=".", description="Where the source tree has the function's module.")
+    working_dir: SkipJsonSchema[str] = Field(default=".", description="The caller's directory in the source tree.")
 
     @model_validator(mode="after")
     def _validate_target(self) -> "ProcessConfig":
@@ -135,6 +137,8 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
             code=call.config.code,
             checksums=call.config.checksums,
             requires_same_globals=call.config.requires_same_globals,
+            import_dir=call.config.import_dir,
+            working_dir=call.config.working_dir,
             shared_config=None if call.context.index is None else call.config,
             is_load=is_load,
         )

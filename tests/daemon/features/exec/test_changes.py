@@ -152,6 +152,17 @@ def test_a_file_that_has_not_travelled_survives_a_commit_of_everything(project) 
     assert shell(project, "git diff --name-only HEAD fix/1") == "a\n"
 
 
+@pytest.mark.parametrize(
+    ("branch", "script"),
+    [("", "git tag v9"), ("", COMMIT), ("fix", f"git checkout -qb own; echo 2 >>b; {COMMIT}; git checkout -q -")],
+)
+def test_commits_and_tags_that_are_the_only_result_are_reported(project, branch: str, script: str) -> None:
+    shell(project, "echo uncommitted >>a" if script == COMMIT else "true")
+    run = ChangeRun(project, branch)
+    run.run(script)
+    assert any("commits and tags do not come back" in problem for problem in run.problems)
+
+
 def test_a_conflicting_change_is_not_applied_at_all(project, state, capsys) -> None:
     run = ChangeRun(project)
     for script in ("echo 1 >>a", "echo 2 >>a; echo 2 >second", "echo 3 >>b; echo 3 >third", "echo 1 >>a; rm d/c"):

@@ -152,6 +152,11 @@ def test_items_that_are_rewritten_can_be_absolute(tmp_path) -> None:
     assert submit("--each ../list --output out touch").jobs
 
 
+def test_a_descriptor_is_no_name_of_the_file_that_it_has_here() -> None:
+    with open("errors.txt", "w") as file:
+        assert submit(f"sh -c 'echo >/dev/fd/{file.fileno()}'").jobs
+
+
 def test_many_files_get_one_pattern(clone) -> None:
     clone.write({f"{number}.log": "" for number in range(9)})
     assert "add --include '*.log';" in refuse("sh -c 'cat *.log'").hint

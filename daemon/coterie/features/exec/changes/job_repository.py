@@ -70,6 +70,7 @@ class JobRepository:
         (storage / "objects").mkdir(parents=True)
         shutil.move(top / REPOSITORY_DIR, storage / "objects" / "pack")
         facts = RepositoryFacts(**json.loads((storage / "objects" / "pack" / FACTS_FILE).read_bytes()))
+        self._facts = facts
         self._create(facts, storage / "objects")
         self._fill_index(facts)
         self._tracked = set(split_names(self._run("ls-files", "-z")))
@@ -118,6 +119,17 @@ class JobRepository:
         different = set(split_names(self._run("diff-files", "--name-only", "-z")))
         hidden = different.difference(facts.changed)
         self._run("update-index", "--skip-worktree", "-z", "--stdin", stdin=join_names(hidden))
+
+    def list_new_refs(self, top: Path) -> list[str]:
+        """Return a try's new tags, and its refs that lead to other commits. The submitted refs are packed."""
+        git_dir = top / ".git"
+        refs = {str(path.relative_to(git_dir)): path for path in (git_dir / "refs").rglob("*") if path.is_file()}
+        return sorted(
+            name
+            for name, path in refs.items()
+            if os.fsdecode(path.read_bytes().strip())
+            != (self._facts.tags.get(name) if name.startswith("refs/tags/") else self._facts.head)
+        )
 
     def select_ignored(self, top: Path, names: Collection[str]) -> set[str]:
         """Return the new files of a try's tree that `git add` would omit there."""

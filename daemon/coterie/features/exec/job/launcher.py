@@ -168,15 +168,16 @@ class Launcher:
         try_signal(-leader, signal.SIGKILL)
         if place is None or ended.code or not self.invocation.is_strict:
             return ended
-        for path in map(Path, sorted(unfinished)):
+        problem = "a process in the background was still running" if ended.has_left_writer else ""
+        for path in map(Path, sorted(unfinished, reverse=True)):
             if any(path.is_relative_to(place.tree.top / name) for name in returned):
                 name = os.path.relpath(path, place.tree.top / self.invocation.directory)
-                problem = (
-                    f"a process in the background was still writing {name}; end the script with `wait`, or stop it"
-                )
-                errors.write_message(problem)
-                return Exit(1, problem)
-        return ended
+                problem = f"a process in the background was still writing {name}"
+        if not problem:
+            return ended
+        problem += "; end the script with `wait`, or stop the process, as with `kill $!`"
+        errors.write_message(problem)
+        return Exit(1, problem)
 
     def _start(
         self, arguments: Sequence[str], stdin: Path, stdout: int, surroundings: Surroundings

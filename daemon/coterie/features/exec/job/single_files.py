@@ -28,7 +28,8 @@ class SingleFiles:
         self._checkout = set_up_checkout(launcher, home, temporary)
         self.place = Place(self._create_tree(temporary), temporary / TEMPORARY_NAME, TryProcesses())
         self.place.empty_temporary()
-        self._temporary_files = self._checkout.finder.stamp_temporary_files(self._invocation.arguments)
+        named = (*self._invocation.arguments, *self._invocation.env.values())
+        self._temporary_files = self._checkout.finder.stamp_temporary_files(named)
 
     def _create_tree(self, temporary: Path) -> CleanTree:
         set_up, _, tracker = self._checkout

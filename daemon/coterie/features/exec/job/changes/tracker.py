@@ -28,7 +28,7 @@ from coterie.source.caches import is_cache
 from coterie.tries.clean_tree import CleanTree
 from coterie.tries.left_files import LeftFileFinder
 from coterie.tries.tree import Differences, Tree
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import UserError, format_truncated_list
 
 if TYPE_CHECKING:
     from coterie.formats.secret_finder import SecretFinder
@@ -91,11 +91,26 @@ class ChangeTracker:
                 if leak and not self._invocation.is_strict:  # it names no machine for which to seal the change
                     raise UserError(leak)
                 scan.entries.append(self._write(change, tree.top, item, directory / CHANGE_FILE))
+            else:
+                self._refuse_new_refs(tree.top)
         except (UserError, OSError) as error:
             scan.problems.append(escape_name(f"its change was not returned: {error}"))
         if self._secrets and not self._invocation.is_strict:
             left = [name for name in left if not _count_secrets(self._secrets, find_file(tree.top, name), name)]
         return scan, left
+
+    def _refuse_new_refs(self, top: Path) -> None:
+        """Without a change, commits and tags were the only result."""
+        if self._repository is None or not self._invocation.is_strict:
+            return
+        refs = self._repository.list_new_refs(top)
+        if refs and not self._invocation.is_applied:  # a branch would have had the files of that commit too
+            refs = [ref for ref in refs if os.fsencode(f"ref: {ref}\n") != (top / ".git" / "HEAD").read_bytes()]
+        if refs:
+            raise UserError(
+                f"it changed only {format_truncated_list(refs)}, and commits and tags do not come back; "
+                "leave its work in the files, and commit or tag here"
+            )
 
     def _write(self, change: Change, top: Path, item: ItemInput | None, path: Path) -> FileEntry:
         draft = self._storage / f"change-{os.urandom(8).hex()}"

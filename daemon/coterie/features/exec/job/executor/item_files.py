@@ -6,7 +6,6 @@ import stat
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.checkout import Checkout
@@ -17,9 +16,6 @@ from coterie.sandbox.removal import remove_path
 from coterie.tries.left_files import Stamp, read_stamp
 from coterie.tries.place import Place
 from coterie.tries.tree import iter_ancestry
-
-if TYPE_CHECKING:
-    pass
 
 
 class ItemFiles:
@@ -90,7 +86,8 @@ class ItemFiles:
         if self._is_used:  # by an earlier try of the group
             self.place.empty_temporary()
         self._is_used = True
-        self._temporary_files = self._checkout.finder.stamp_temporary_files(arguments) | self._temporary_files
+        named = (*arguments, *self._invocation.env.values())
+        self._temporary_files = self._checkout.finder.stamp_temporary_files(named) | self._temporary_files
         for argument in varying if self._outputs else ():
             for path in (argument, argument.partition("=")[2]):
                 parent = Path(os.path.normpath(self.directory / os.path.dirname(path)))
