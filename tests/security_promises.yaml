@@ -96,6 +96,13 @@
       tests:
         - test_mirrors_are_passed_without_credentials
     - promise: >-
+        A public package never replaces one from a [private index](../guides/packages.md#private-indexes) in your lock file
+        or settings, and the login for that index travels only as a secret.
+      tests:
+        - test_a_locked_package_keeps_its_index_and_its_hash
+        - test_pip_never_falls_back_from_an_index_that_the_machine_cannot_use
+        - test_a_login_comes_only_from_the_secret_or_from_the_machine
+    - promise: >-
         A job cannot read the keys of other daemons on the machine, if those keys are in the default locations (`bwrap`,
         `landlock`).
       tests:

@@ -1,6 +1,8 @@
 """Submits an engine workflow as a distributed run on the coterie."""
 
+import os
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -8,6 +10,7 @@ from coterie.client.calls.client import Client, Document
 from coterie.client.request import PreparedWorkflow, upload_tree
 from coterie.client.run import Run
 from coterie.formats.documents import RunDocument
+from coterie.formats.generated_steps import LOGIN_SECRET
 
 if TYPE_CHECKING:
     from coterie.client.map_sources import MapSources
@@ -43,6 +46,12 @@ def submit_distributed(
 
     sender = sender or Sender(calls)
     distribution = choose_distribution(calls, prepared, placement, sender=sender, care=care)
+    secrets = None
+    if distribution.options.requirements and os.environ.get(LOGIN_SECRET):
+        from coterie.client.map_variables import read_secrets
+
+        secrets = read_secrets(calls, [LOGIN_SECRET], (), prepared.tree)
+        distribution = replace(distribution, package_secrets=[LOGIN_SECRET])
     prepared.add_checksums()
     spec = spec_from_json(prepared.document)  # functions are referenced by import path
     with_source = with_source and prepared.root is not None
@@ -58,6 +67,7 @@ def submit_distributed(
         on_warning=on_warning,
         care=care,
         sources=sources,
+        secrets=secrets,
     )
     return Run(calls, run, spec, placement, plan.notes, prepared.returned)
 

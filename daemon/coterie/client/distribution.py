@@ -2,13 +2,12 @@
 
 import json
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from coterie.client.calls.client import Client
 from coterie.client.member_slots import count_member_slots
 from coterie.client.request import PreparedWorkflow
-from coterie.client.requirements import read_requirements
 from coterie.engine.distributed.checks import NotDistributableError, Placement
 from coterie.engine.distributed.document import Distribution, add_outputs_step
 from coterie.engine.distributed.job_builder import list_labels
@@ -34,8 +33,9 @@ def choose_distribution(
     *,
     sender: "Sender | None" = None,
     care: str = "normal",
+    variables: Collection[str] = (),
 ) -> Distribution:
-    """`labels` apply to all jobs of the run.
+    """`labels` apply to all jobs of the run. `variables` are the names of those that the user sets for them.
 
     Raise UserError if the machines lack what the workflow needs, or if its requirements cannot be read.
     """
@@ -50,7 +50,7 @@ def choose_distribution(
         return [count_member_slots(member, [*labels, *python_labels, *job_labels]) for member in members]
 
     options = RunOptions(
-        requirements=read_requirements(prepared.requirements, prepared.tree),
+        requirements=_read_requirements(prepared, variables),
         returned_steps=sorted({handle.step for handle in find_handles([prepared.returned])}),
         returns=_encode_value_of(prepared, placement),
         queue=QueueOptions(is_at_most_once=care == "at-most-once", is_strict=True),
@@ -62,6 +62,14 @@ def choose_distribution(
         lambda job_labels: sum(map(bool, list_slots(job_labels))),
         python_labels,
     )
+
+
+def _read_requirements(prepared: PreparedWorkflow, variables: Collection[str]) -> list[str]:
+    if prepared.requirements == ():
+        return []
+    from coterie.client.requirements import read_requirements  # slow to import
+
+    return read_requirements(prepared.requirements, prepared.tree, variables=variables)
 
 
 def _require_same_python(members: Sequence[MemberDocument], jobs: Iterable[Sequence[str]], python: list[str]) -> None:

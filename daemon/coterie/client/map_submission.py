@@ -71,6 +71,7 @@ def submit_map(
         prepared = prepared.enter_working_dir(may_widen=source is True)
     env = read_env(options.get("env", ()))
     secrets = read_secrets(calls, options.get("secrets", ()), options.get("reveal_secrets", ()), prepared.tree)
+    names = secrets.names if secrets else ()
     sources = prepared.select_sources(options.get("include", ()), options.get("exclude", ()))
     values = chain.from_iterable(inputs) if len(lists) > 1 else inputs
     sources = replace(sources, arguments=[*values, *arguments.values()], secrets=secrets)
@@ -81,7 +82,7 @@ def submit_map(
         store = ValueStore(step.id, sender.create_artifact)
         documents = (_encode_input(sender, store, index, value) for index, value in enumerate(inputs))
         pack_starts = write_documents(archive, documents, store)
-        distribution = choose_distribution(calls, prepared, "job", sender=sender)
+        distribution = choose_distribution(calls, prepared, "job", sender=sender, variables=[*env, *names])
         fleet = distribution.find_fleet(step)
         plan = build_plan(child, len(inputs), step.config["max_parallel"], fleet, is_at_most_once=False)
         write_plan(archive, replace(plan, pack_starts=pack_starts))
@@ -92,7 +93,6 @@ def submit_map(
     has_source = source is not False and prepared.root is not None
     if secrets is not None:
         distribution = replace(distribution, env={**distribution.env, **secrets.build_job_variables()})
-    names = secrets.names if secrets else ()
     planned = plan_map(spec_from_json(prepared.document), plan, distribution, source=has_source, env=env, secrets=names)
     run = submit_plan(
         calls,

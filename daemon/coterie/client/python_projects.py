@@ -1,140 +1,154 @@
-"""Lists the packages of a virtual environment, a project or a script, as lines of a requirements file."""
+"""Lists the packages of a project, a script or a plain list, with their origins. The functions raise UserError."""
 
-import json
-import os
 import re
 import shlex
-import shutil
-import subprocess
-import tomllib
-from dataclasses import dataclass
-from importlib.metadata import Distribution, distributions
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, Final
-from urllib.parse import unquote, urlsplit
+from tempfile import NamedTemporaryFile
+from typing import Final
 
+from coterie.client.lock_files import (
+    EXPORTERS,
+    USE_ENVIRONMENT,
+    Table,
+    find_only_lock,
+    find_workspace,
+    get_table,
+    is_pylock,
+    parse_toml,
+    read_project_file,
+    read_toml,
+    run_tool,
+    run_uv,
+)
+from coterie.client.package_indexes import ConfiguredIndexes, choose_indexes, read_uv_indexes
+from coterie.client.relocated_packages import Relocator
 from coterie.formats.generated_steps import NO_DEPENDENCIES
+from coterie.formats.package_sources import is_pypi
 from coterie_protocols.errors import UserError
 
-EXPORT_S_MAX: Final = 120.0
-_EXPORTERS: Final = {
-    "uv.lock": ("uv", "export", "--locked", "--format", "requirements-txt", "--no-hashes", "--color", "never"),
-    "poetry.lock": ("poetry", "export", "--without-hashes"),
-    "pdm.lock": ("pdm", "export", "--no-hashes"),
-}
 _SCRIPT_METADATA: Final = re.compile(r"^# /// script\n((?:#(?: .*)?\n)*)# ///$", re.MULTILINE)
 """See PEP 723."""
-_USE_ENVIRONMENT: Final = "name the project's virtual environment instead"
+_INDEX_OPTION: Final = re.compile(r"(?:-i|--index-url|--extra-index-url)[= ]*(\S+)")
+_OWN_INDEX: Final = ("-i", "--index-url", "--no-index")
 
 
 @dataclass(frozen=True, slots=True)
-class PythonProjects:
-    """Local packages must be in the source `tree`, and become relative to `directory`. The methods raise UserError."""
+class Packages:
+    """The `lines` of a requirements file, and the parts of their `PackageSources`."""
 
-    tree: Path
-    directory: Path
-
-    def read_environment(self, environment: Path) -> list[str]:
-        """The versions are installed without their dependencies, because they are what the user has."""
-        sites = [str(site) for site in environment.glob("lib/python*/site-packages")]
-        if not sites:
-            raise UserError(f"{environment} has no site-packages", "create the virtual environment on this machine")
-        packages = (package for package in distributions(path=sites) if package.name not in (None, "pip", "coterie"))
-        return [NO_DEPENDENCIES, *sorted(set(map(self._pin, packages)))]
-
-    def _pin(self, package: Distribution) -> str:
-        """See PEP 610 for where a package came from."""
-        origin = json.loads(package.read_text("direct_url.json") or "{}")
-        if not origin:
-            return f"{package.name}=={package.version}"
-        url = origin["url"]
-        if "vcs_info" in origin:
-            url = f"{origin['vcs_info']['vcs']}+{url}@{origin['vcs_info']['commit_id']}"
-        elif url.startswith("file:"):
-            path = self._locate(Path(unquote(urlsplit(url).path)), package.name)
-            return f"-e {shlex.quote(path)}" if origin.get("dir_info", {}).get("editable") else path
-        return f"{package.name} @ {url}" + (
-            f"#subdirectory={origin['subdirectory']}" if "subdirectory" in origin else ""
-        )
-
-    def _locate(self, path: Path, name: str) -> str:
-        if not path.resolve().is_relative_to(self.tree.resolve()):
-            raise UserError(
-                f"the package {name} comes from {path}, which is outside the project and does not travel",
-                "move it into the project, or name a requirements file instead",
-            )
-        return f"./{os.path.relpath(path.resolve(), self.directory.resolve())}"
-
-    def is_lock_file(self, path: Path) -> bool:
-        return path.name in _EXPORTERS
-
-    def read_project(self, path: Path, text: str) -> str:
-        """Return a requirements file. A project that can be built is installed as editable, as uv and Poetry do."""
-        document = _parse_toml(text, path)
-        is_package = "build-system" in document and document.get("tool", {}).get("poetry", {}).get("package-mode", True)
-        own = [f"-e {shlex.quote(self._locate(path.parent, path.parent.resolve().name))}"] if is_package else []
-        for name, command in _EXPORTERS.items():
-            if path.with_name(name).is_file():
-                lines = [self._relocate(line, path.parent) for line in _export(path.with_name(name), command)]
-                return "\n".join([NO_DEPENDENCIES, *dict.fromkeys([*lines, *own])])
-        _refuse_sources(document, path, "run `uv lock` first")
-        if not own and "dependencies" not in document.get("project", {}):
-            raise UserError(f"{path} has no dependencies in its [project] table", _USE_ENVIRONMENT)
-        return "\n".join(own or _get_dependencies(document["project"], path))
-
-    def _relocate(self, line: str, project: Path) -> str:
-        """An exported path is relative to its project, or else a URL."""
-        match = re.fullmatch(r"(-e )?(?:[\w.-]+ @ )?(\.[^;]*?|file://[^;]*?)( ;.*)?", line)
-        if match is None:
-            return line
-        location = unquote(urlsplit(match[2]).path) if match[2].startswith("file:") else match[2]
-        path = self._locate(project / location, location)
-        return f"-e {shlex.quote(path)}" if match[1] else path + (match[3] or "")
-
-    def read_script(self, path: Path, text: str) -> list[str]:
-        match = _SCRIPT_METADATA.search(text.replace("\r\n", "\n"))
-        if match is None:
-            raise UserError(f"{path} has no `# /// script` block", f"to add one, run: uv add --script {path} PACKAGE")
-        document = _parse_toml(re.sub(r"(?m)^# ?", "", match[1]), path)
-        _refuse_sources(document, path, f"run it with uv instead: coterie exec -- uv run {path.name}")
-        return _get_dependencies(document, path)
+    lines: list[str]
+    indexes: ConfiguredIndexes | None = None
+    lock: Table | None = None
+    fingerprints: dict[str, dict[str, str]] = field(default_factory=dict[str, dict[str, str]])
 
 
-def _parse_toml(text: str, path: Path) -> dict[str, Any]:
-    try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as error:
-        raise UserError(f"{path} has invalid TOML: {error}", "correct it") from None
+def split_lines(text: str) -> list[str]:
+    lines = map(str.strip, re.sub(r"\\\r?\n", " ", text).splitlines())
+    return [line for line in lines if line and not line.startswith("#")]
 
 
-def _get_dependencies(table: dict[str, Any], path: Path) -> list[str]:
+def read_list(lines: list[str], relocator: Relocator) -> Packages:
+    """With hashes, it does not matter which index pip prefers."""
+    directory = relocator.directory
+    indexes = choose_indexes(directory, "pip" if any(line.startswith(_OWN_INDEX) for line in lines) else None)
+    if indexes.needs_uv and "--no-index" not in lines and not any("--hash" in line for line in lines):
+        lock = resolve_with_uv(lines, directory, "--python", sys.executable)
+        return _use_lock(relocator.rewrite_lock(lock, directory, "the output of uv"), [], directory)
+    return Packages(lines, indexes)
+
+
+def resolve_with_uv(lines: Sequence[str], directory: Path, *options: str) -> Table:
+    """Return a pylock.toml with the files that the caller's uv chooses."""
+    with NamedTemporaryFile("w", suffix=".txt") as overrides:
+        overrides.write('coterie; python_version < "0"')  # each machine provides it
+        overrides.flush()
+        arguments = ("pip", "compile", "-", "--universal", "--overrides", overrides.name, *options)
+        return run_uv(arguments, directory, "an additional index in the settings of uv", "\n".join(lines))
+
+
+def read_pylock(path: Path, relocator: Relocator, own: Sequence[str] = ()) -> Packages:
+    return _use_lock(relocator.rewrite_lock(read_toml(path), path.parent, path), own, path.parent)
+
+
+def _use_lock(lock: Table, own: Sequence[str], project: Path) -> Packages:
+    """A lock does not cover the tools that build a package without wheels. Those come from the caller's indexes."""
+    directories = {package["directory"]["path"] for package in lock["packages"] if "directory" in package}
+    lines = [f"-e {shlex.quote(path)}" for path in own if path not in directories]
+    indexes = None
+    if lines or any("wheels" not in package for package in lock["packages"]):
+        indexes = choose_indexes(project, "uv" if lock["created-by"] == "uv" else "pip")
+    return Packages([NO_DEPENDENCIES, *lines], indexes, lock)
+
+
+def read_project(path: Path, relocator: Relocator, lock: Path | None = None) -> Packages:
+    """A project that can be built is installed as editable, as uv and Poetry do."""
+    project, document = path.parent, read_toml(path)
+    is_package = "build-system" in document and get_table(document, "tool", "poetry").get("package-mode", True)
+    own = [relocator.locate(project, project.resolve().name)] if is_package else []
+    editable = [f"-e {shlex.quote(location)}" for location in own]
+    lock = lock or find_only_lock(project)
+    if lock is None:
+        indexes = choose_indexes(project, None)
+        _refuse_unlocked_sources(path, document, indexes)
+        if not own and "dependencies" not in get_table(document, "project"):
+            raise UserError(f"{path} has no dependencies in its [project] table", USE_ENVIRONMENT)
+        return Packages(editable or _get_dependencies(document["project"], path), indexes)
+    if is_pylock(lock):
+        return read_pylock(lock, relocator, own)
+    if lock.name in EXPORTERS:
+        lines = [relocator.rewrite_line(line, project) for line in _export_requirements(lock)]
+        return Packages([NO_DEPENDENCIES, *dict.fromkeys([*lines, *editable])])
+    exported = run_uv(("export", "--locked", "--project", str(project.resolve())), lock.parent, lock)
+    return _use_lock(relocator.rewrite_lock(exported, lock.parent, lock), own, project)
+
+
+def _refuse_unlocked_sources(path: Path, document: Table, indexes: ConfiguredIndexes) -> None:
+    """pip would install whichever package has the same name in another index."""
+    workspace = read_project_file(find_workspace(path.parent))
+    if any(get_table(part, "tool", "uv").get("sources") for part in (document, workspace)):
+        raise UserError(f"{path} has [tool.uv.sources], which only uv can resolve", "run `uv lock` first")
+    if indexes.needs_uv:
+        raise UserError(f"{path} uses an additional index of uv, and has no lock file", "run `uv lock` first")
+    for tool in ("poetry", "pdm"):
+        if get_table(document, "tool", tool).get("source"):
+            raise UserError(f"{path} has an index in [[tool.{tool}.source]], but no lock file", f"run `{tool} lock`")
+
+
+def _export_requirements(lock: Path) -> list[str]:
+    """Only its hash keeps pip from taking a package from the wrong one of several indexes."""
+    lines = split_lines(run_tool(EXPORTERS[lock.name], lock.parent, lock))
+    indexes = {line: match[1] for line in lines if (match := _INDEX_OPTION.match(line))}
+    if not all(map(is_pypi, indexes.values())):
+        for line in lines:
+            if re.match(r"[\w.\[\],-]+==", line) and "--hash" not in line:
+                problem = f"{lock} has no hash for {line.split()[0]}, so it could come from the wrong index"
+                raise UserError(problem, "lock the project again")
+    # Without such a line, a machine uses its mirror of PyPI.
+    return [line for line in lines if not (line.startswith(_OWN_INDEX) and is_pypi(indexes.get(line, "")))]
+
+
+def read_script(path: Path, text: str, relocator: Relocator) -> Packages:
+    match = _SCRIPT_METADATA.search(text.replace("\r\n", "\n"))
+    if match is None:
+        raise UserError(f"{path} has no `# /// script` block", f"to add one, run: uv add --script {path} PACKAGE")
+    document = parse_toml(re.sub(r"(?m)^# ?", "", match[1]), path)
+    lock = path.with_name(f"{path.name}.lock")
+    if lock.is_file():
+        exported = run_uv(("export", "--locked", "--script", f"./{path.name}"), path.parent, lock)
+    elif get_table(document, "tool", "uv") or read_uv_indexes(path.parent).needs_uv:
+        exported = run_uv(("export", "--script", f"./{path.name}"), path.parent, f"the index or source of {path}")
+    elif get_table(document, "tool", "pdm").get("source"):
+        raise UserError(f"{path} has an index that only PDM reads", "name it in [[tool.uv.index]] too")
+    else:
+        return Packages(_get_dependencies(document, path), choose_indexes(path.parent, None))
+    return _use_lock(relocator.rewrite_lock(exported, path.parent, path), [], path.parent)
+
+
+def _get_dependencies(table: Table, path: Path) -> list[str]:
     dependencies = table.get("dependencies", [])
     if not isinstance(dependencies, list) or not all(isinstance(line, str) for line in dependencies):
         raise UserError(f"the dependencies in {path} are not a list of strings", "correct them")
     return dependencies
-
-
-def _refuse_sources(document: dict[str, Any], path: Path, hint: str) -> None:
-    """pip would install whichever package has the same name in the index."""
-    if document.get("tool", {}).get("uv", {}).get("sources"):
-        raise UserError(f"{path} has [tool.uv.sources], which only uv can resolve", hint)
-
-
-def _export(lock: Path, command: tuple[str, ...]) -> list[str]:
-    if shutil.which(command[0]) is None:
-        raise UserError(f"{lock} needs {command[0]}, which is not installed here", f"install it, or {_USE_ENVIRONMENT}")
-    try:
-        result = subprocess.run(
-            command,
-            cwd=lock.parent,
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=EXPORT_S_MAX,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        raise UserError(f"`{shlex.join(command)}` did not end in {EXPORT_S_MAX:g} s", _USE_ENVIRONMENT) from None
-    if result.returncode:
-        raise UserError(f"`{shlex.join(command)}` failed: {result.stderr.strip()}", f"fix that, or {_USE_ENVIRONMENT}")
-    return result.stdout.splitlines()

@@ -57,7 +57,7 @@ def register_scheduled(
         timezone=schedule.timezone,
         labels=labels,
         placement=schedule.placement,
-        distribution=choose_distribution(calls, prepared, schedule.placement, labels),
+        distribution=choose_distribution(calls, prepared, schedule.placement, labels, variables=schedule.env),
         python=python,
         env=schedule.env,
         source=tree is not None,

@@ -3,10 +3,18 @@
 import os
 import re
 import shlex
+from collections.abc import Collection, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from coterie.client.lock_files import PROJECT_FILE, is_project_lock, is_pylock
+from coterie.client.python_projects import Packages, read_list, read_project, read_pylock, read_script, split_lines
+from coterie.client.relocated_packages import Relocator
+from coterie.formats.generated_steps import LOGIN_SECRET
+from coterie.formats.package_sources import PackageSources, remove_logins
 from coterie.system.input_files import decode_text, read_input_file
+from coterie.system.pip_settings import LOCATIONS, name_variable
 from coterie_protocols.errors import UserError
 
 FILE_BYTES_MAX: Final = 1024 * 1024
@@ -15,45 +23,78 @@ _PATH_OPTION: Final = re.compile(
     r"""(?P<option>--requirement|--constraint|--find-links|-[rcf])[= \t]*(?P<path>"[^"]*"|'[^']*'|\S+)"""
 )
 """pip resolves these relative to the file that has them."""
-_HINT: Final = "name a requirements file, a pyproject.toml, a script with inline metadata or a virtual environment"
+_LOGIN: Final = re.compile(r"https?://([^/\s]+)@", re.IGNORECASE)
+_VARIABLE: Final = re.compile(r"\$\{[A-Z0-9_]+\}")
+_INDEX_OPTIONS: Final = ("-i", "--i", "--ex", "-f", "--f")
+_HINT: Final = "name a requirements file, a pyproject.toml, a lock file, a script or a virtual environment"
 
 
-def read_requirements(requirements: object, tree: Path, directory: Path | None = None) -> list[str]:
-    """Return the lines for pip, without Coterie itself, which each machine provides. Raise UserError.
+def read_requirements(
+    requirements: object, tree: Path, directory: Path | None = None, variables: Collection[str] = ()
+) -> list[str]:
+    """Return the lines for pip, and then their sources. Coterie is missing, because each machine provides it.
 
-    pip will run in `directory`, which is the root of the source `tree` by default.
+    pip will run in `directory`, which is the root of the source `tree` by default. `variables` are the names of those
+    that the user sets for the job, which override the settings here. Raise UserError.
     """
+    directory = directory or tree
+    relocator = Relocator(tree, directory)
     if isinstance(requirements, str | os.PathLike):
-        directory = directory or tree
-        lines = _read_path(directory / requirements, tree, directory)
+        packages = _read_path(directory / requirements, relocator)
     elif isinstance(requirements, list | tuple) and all(isinstance(line, str) for line in requirements):
-        lines = _split_lines("\n".join(requirements))
+        packages = _read_lines(split_lines("\n".join(requirements)), relocator)
     else:
         raise UserError(f"requirements cannot be {requirements!r}", f'write requirements=["requests"], or {_HINT}')
-    return [line for line in lines if not _COTERIE.match(line)]
+    lines = [line for line in packages.lines if not _COTERIE.match(line)]
+    _refuse_logins(lines)
+    if not lines:
+        return []
+    passed = [option for option in LOCATIONS if name_variable(option) in variables]
+    sources = PackageSources(packages.lock, passed=passed, fingerprints=packages.fingerprints)
+    if packages.indexes is not None:
+        settings = packages.indexes.prepare(tree, directory)
+        settings = {option: words for option, words in settings.items() if name_variable(option) not in variables}
+        sources = replace(sources, settings=settings, guarded=packages.indexes.list_guarded())
+    return sources.append_to(lines)
 
 
-def _read_path(path: Path, tree: Path, directory: Path) -> list[str]:
-    from coterie.client.python_projects import PythonProjects  # lazy: most workflows have no requirements
-
-    projects = PythonProjects(tree, directory)
+def _read_path(path: Path, relocator: Relocator) -> Packages:
     if (path / "pyvenv.cfg").is_file():
-        return projects.read_environment(path)
-    if (path / "pyproject.toml").is_file():
-        path /= "pyproject.toml"
-    if path.suffix == ".lock" and path.with_name("pyproject.toml").is_file() and projects.is_lock_file(path):
-        path = path.with_name("pyproject.toml")
+        from coterie.client.virtual_environments import read_environment  # slow to import
+
+        return read_environment(path, relocator)
+    if (path / PROJECT_FILE).is_file():
+        path /= PROJECT_FILE
+    if path.name == PROJECT_FILE:
+        return read_project(path, relocator)
+    if is_pylock(path):
+        return read_pylock(path, relocator)
+    if path.suffix == ".lock" and path.is_file():
+        if is_project_lock(path):
+            return read_project(path.with_name(PROJECT_FILE), relocator, path)
+        if path.with_suffix("").suffix == ".py":
+            path = path.with_suffix("")
     text = decode_text(read_input_file(path, FILE_BYTES_MAX, _HINT), "replace")
-    if path.name == "pyproject.toml":
-        return _split_lines(projects.read_project(path, text))
     if path.suffix == ".py" or text.startswith("#!"):
-        return projects.read_script(path, text)
-    return [_resolve_path_option(line, path, directory) for line in _split_lines(text)]
+        return read_script(path, text, relocator)
+    return _read_lines([_resolve_path_option(line, path, relocator.directory) for line in split_lines(text)], relocator)
 
 
-def _split_lines(text: str) -> list[str]:
-    lines = map(str.strip, re.sub(r"\\\r?\n", " ", text).splitlines())
-    return [line for line in lines if line and not line.startswith("#")]
+def _read_lines(lines: list[str], relocator: Relocator) -> Packages:
+    lines = [line for line in lines if not _COTERIE.match(line)]
+    return read_list(lines, relocator) if lines else Packages([])
+
+
+def _refuse_logins(lines: Sequence[str]) -> None:
+    """Every member can read the requirements of a run. A user name alone is a token only for an index."""
+    for line in lines:
+        for login in _LOGIN.findall(line):
+            user, has_password, password = login.partition(":")
+            if (has_password or line.startswith(_INDEX_OPTIONS)) and not _VARIABLE.fullmatch(password or user):
+                raise UserError(
+                    f"the requirements have the login for an index or a source: {remove_logins(line)}",
+                    f"remove it, and pass https://USER:PASSWORD@HOST as the secret {LOGIN_SECRET}",
+                )
 
 
 def _resolve_path_option(line: str, file: Path, directory: Path) -> str:

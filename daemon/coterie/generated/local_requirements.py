@@ -1,4 +1,4 @@
-"""Describes the local files from which pip would install a list of requirements.
+"""Describes the local files and the indexes from which pip would install a list of requirements.
 
 The syntax is pip's requirements file format. A missing path or an invalid line is left for pip to report.
 """
@@ -13,6 +13,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from coterie.system.input_files import decode_text
+from coterie.system.pip_settings import EXTRA_INDEXES, INDEX, LINKS, NO_INDEX, TRUSTED_HOSTS, Settings
 
 _COMMENT: Final = re.compile(r"(^|\s)#.*")
 _VARIABLE: Final = re.compile(r"\$\{([A-Z0-9_]+)\}")
@@ -25,7 +26,14 @@ _AFTER_LOCATION: Final = re.compile(r"(\[[^/]*\])?\s*(;.*|\s--.*)?$")
 # pip accepts abbreviations of long options.
 _INCLUDE_OPTIONS: Final = ("-r", "--requirem", "-c", "--cons")
 _EDITABLE_OPTIONS: Final = ("-e", "--ed")
-_INDEX_OPTIONS: Final = ("-f", "--f", "-i", "--i", "--ex")
+_SETTINGS: Final = {
+    INDEX: ("-i", "--i"),
+    EXTRA_INDEXES: ("--ex",),
+    LINKS: ("-f", "--f"),
+    NO_INDEX: ("--no-i",),
+    TRUSTED_HOSTS: ("--t",),
+}
+_INDEX_OPTIONS: Final = (*_SETTINGS[INDEX], *_SETTINGS[EXTRA_INDEXES], *_SETTINGS[LINKS])
 
 
 def describe_local_requirements(requirements: Sequence[str], tree: Path) -> Iterator[str]:
@@ -40,22 +48,47 @@ def _describe_list(text: str, directory: Path, included: set[str], tree: Path) -
             location = _AFTER_LOCATION.sub("", _NAME_BEFORE_LOCATION.sub("", line))
             # A bare name comes from an index, even if a directory has that name.
             if not _PACKAGE_NAME.fullmatch(location) or os.path.isfile(location):
-                yield from _describe_files(_to_path(location), set(), tree)
+                yield from _describe_files(to_path(location), set(), tree)
             continue
         for option, value in _split_options(line):
             if option.startswith(_INCLUDE_OPTIONS):
-                yield from _describe_included(directory / _to_path(value), included, tree)
+                yield from _describe_included(directory / to_path(value), included, tree)
             elif option.startswith(_EDITABLE_OPTIONS):
                 # The environment refers to the checkout by its absolute path, which can differ between jobs.
                 yield os.getcwd()
-                yield from _describe_files(_to_path(_AFTER_LOCATION.sub("", value)), set(), tree)
+                yield from _describe_files(to_path(_AFTER_LOCATION.sub("", value)), set(), tree)
             elif option.startswith(_INDEX_OPTIONS):
-                index = _to_path(value)
+                index = to_path(value)
                 if os.path.exists(directory / index):
                     index = directory / index
                 if index.suffix in (".html", ".htm"):  # a page of links to the files around it
                     index = index.parent
                 yield from _describe_files(index, set(), tree)
+
+
+def read_index_options(requirements: Sequence[str]) -> tuple[Settings, list[str]]:
+    """Return the options that choose indexes, and the names of the packages, also those in included lists."""
+    settings: Settings = {TRUSTED_HOSTS: []}
+    names: list[str] = []
+    pending, included = [("\n".join(requirements), Path())], set[str]()
+    while pending:
+        text, directory = pending.pop()
+        for line in _split_lines(text):
+            if not line.startswith("-"):
+                names += (re.sub(r"[-_.]+", "-", name).lower() for name in re.findall(r"^\w[\w.-]*", line))
+                continue
+            for option, value in _split_options(line):
+                path = directory / to_path(value)
+                if (
+                    option.startswith(_INCLUDE_OPTIONS)
+                    and os.path.isfile(path)
+                    and os.path.abspath(path) not in included
+                ):
+                    included.add(os.path.abspath(path))
+                    pending.append((decode_text(path.read_bytes(), "replace"), path.parent))
+                for name in (name for name, spellings in _SETTINGS.items() if option.startswith(spellings)):
+                    settings.setdefault(name, []).append(str(path) if name == LINKS and os.path.exists(path) else value)
+    return settings, names
 
 
 def _describe_included(file: Path, included: set[str], tree: Path) -> Iterator[str]:
@@ -85,7 +118,7 @@ def _split_options(line: str) -> Iterator[tuple[str, str]]:
             yield match[1], match[2] or following
 
 
-def _to_path(location: str) -> Path:
+def to_path(location: str) -> Path:
     """A remote URL or a version specifier becomes a path that does not exist."""
     url = _FILE_URL.match(location)
     if not url:

@@ -4,49 +4,98 @@ import hashlib
 import json
 import os
 import platform
-import shutil
+import shlex
 import subprocess
 import sys
 import sysconfig
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 
-from coterie.formats.generated_steps import NO_DEPENDENCIES
+from coterie.formats.generated_steps import LOGIN_SECRET, NO_DEPENDENCIES
+from coterie.formats.package_sources import PackageSources, digest_code, name_build, split_sources
 from coterie.generated.local_requirements import describe_local_requirements
+from coterie.generated.package_indexes import PackageIndexes
+from coterie_protocols.errors import UserError
 
 
 def compute_key(requirements: Sequence[str], tree: Path | None = None) -> str:
-    """Return the key of the environment's cache. It covers the local packages and lists that the requirements name."""
+    """Return the key of the environment's cache. It covers the indexes, and the local files. Raise UserError."""
     machine = [os.path.realpath(sys.executable), sys.version, platform.machine(), platform.libc_ver()]
-    local = describe_local_requirements(requirements, tree or Path.cwd())
-    digest = hashlib.sha256(json.dumps([machine, requirements, *local]).encode())
+    indexes = PackageIndexes(*split_sources(requirements)).describe()
+    local = describe_local_files(requirements, tree or Path.cwd())
+    digest = hashlib.sha256(json.dumps([machine, indexes, requirements, *local]).encode())
     return f"coterie-packages-{digest.hexdigest()}"
 
 
-def install(requirements: Sequence[str], directory: Path) -> int:
-    """Create the environment, and return the installer's exit code."""
+def describe_local_files(requirements: Sequence[str], tree: Path) -> Iterator[str]:
+    """Yield lines that change with the local packages, lists and indexes. Raise UserError."""
+    lines, sources = _select_lines(requirements)
+    in_tree = [word for words in sources.settings.values() for word in words if word.startswith("./")]
+    return describe_local_requirements([*lines, *(f"-f {shlex.quote(path)}" for path in in_tree)], tree)
+
+
+def _select_lines(requirements: Sequence[str]) -> tuple[list[str], PackageSources]:
+    lines, sources = split_sources(requirements)
+    if sources.lock is not None:
+        from coterie.generated.locked_packages import select_locked  # slow to import
+
+        lines += select_locked(sources.lock)
+    return lines, sources
+
+
+def install(requirements: Sequence[str], directory: Path) -> None:
+    """Create the environment. Raise UserError, after which nothing may use it."""
     import venv
     from tempfile import NamedTemporaryFile
 
+    lines, sources = _select_lines(requirements)
+    indexes = PackageIndexes(lines, sources)
+    indexes.check()
     python = directory / "bin" / "python"
     has_pip = find_spec("ensurepip") is not None
-    if has_pip:
-        installer = [str(python), "-P", "-m", "pip", "install", "--disable-pip-version-check", "--no-input"]
-    elif shutil.which("uv"):
-        installer = ["uv", "pip", "install", "--python", str(python), "--link-mode", "copy"]
-    else:
-        sys.exit("error: this machine cannot install packages; install python3-venv or uv on it")
-    if NO_DEPENDENCIES in requirements:
-        installer.append(NO_DEPENDENCIES)
     venv.create(directory, clear=True, symlinks=True, with_pip=has_pip)
-    constraints = _declare_coterie(directory)
-    with NamedTemporaryFile("w", encoding="utf-8", dir=".", suffix=".txt") as file:  # `-r` is relative to this file
-        file.write("\n".join(line for line in requirements if line != NO_DEPENDENCIES))
-        file.flush()
-        code = subprocess.call([*installer, "-c", constraints, "-r", file.name])
+    pip = [str(python), "-P", "-m", "pip"] if has_pip else [sys.executable, "-P", "-m", "pip", "--python", str(python)]
+    command = [*pip, "install", "--disable-pip-version-check", "--no-input", "-c", str(_declare_coterie(directory))]
+    if NO_DEPENDENCIES in lines:
+        command.append(NO_DEPENDENCIES)
+    with indexes.provide_variables() as env:
+        for part in _divide(lines):
+            # `-r` is relative to this file.
+            with NamedTemporaryFile("w", encoding="utf-8", dir=".", suffix=".txt") as file:
+                file.write("\n".join(part))
+                file.flush()
+                code = subprocess.call([*command, "-r", file.name], env=env)
+            if code:
+                hint = f"see the output of pip; if an index needs a login, pass it as the secret {LOGIN_SECRET}"
+                raise UserError(f"installing the requirements failed with exit code {code}", hint)
+    _compare_code(directory, sources)
     _relocate_scripts(python)
-    return code
+
+
+def _divide(lines: Sequence[str]) -> list[list[str]]:
+    """Once one line has a hash, pip rejects those without one, such as a directory. A complete list can be split."""
+    if NO_DEPENDENCIES not in lines:
+        return [list(lines)]
+    options = [line for line in lines if line.startswith("--") and line != NO_DEPENDENCIES]
+    packages = [line for line in lines if not line.startswith("--")]
+    parts = ([line for line in packages if "--hash" in line], [line for line in packages if "--hash" not in line])
+    return [[*options, *part] for part in parts if part]
+
+
+def _compare_code(directory: Path, sources: PackageSources) -> None:
+    """Detect a package that the submitter has installed from an index which is in none of their settings."""
+    from importlib.metadata import distributions
+
+    for name, digests in sources.fingerprints.items():
+        for package in distributions(name=name, path=[str(find_site_packages(directory))]):
+            expected = digests.get(name_build(package))
+            # Some wheels have wrong hashes in their RECORD, which only some installers correct.
+            if expected not in (None, digest_code(package)) and expected != digest_code(package, trusts_record=False):
+                raise UserError(
+                    f"the index has another {name} {package.version} than your virtual environment",
+                    "set the index that yours came from, as with PIP_INDEX_URL, or name a lock or requirements file",
+                )
 
 
 def _declare_coterie(directory: Path) -> Path:

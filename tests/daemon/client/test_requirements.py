@@ -6,9 +6,18 @@ from pathlib import Path
 import pytest
 
 from coterie.client.requirements import read_requirements
+from coterie.formats.package_sources import split_sources
+from coterie.generated.locked_packages import select_locked
+from coterie.generated.packages import compute_key
 from coterie_protocols.errors import UserError
+from support.package_index import forget_indexes
 
 BUILDABLE = '[project]\ndependencies = ["lxml"]\n[build-system]\n'
+
+
+@pytest.fixture(autouse=True)
+def _only_pypi(monkeypatch) -> None:
+    forget_indexes(monkeypatch)
 
 
 def write(top: Path, files: dict[str, str]) -> None:
@@ -47,13 +56,91 @@ def test_projects_and_scripts_give_their_dependencies(tmp_path, name: str, text:
 
 
 def test_a_lock_file_is_exported_by_its_tool(tmp_path, monkeypatch) -> None:
-    exporter = "#!/bin/sh\nprintf '%s\\n' '# note' '-e .' '../lib ; python_version > \"3\"' 'lxml==5.1'"
-    write(tmp_path, {"app/pyproject.toml": BUILDABLE, "app/uv.lock": "", "bin/uv": exporter})
+    lines = "'# note' '-i https://pypi.org/simple' '--extra-index-url https://ann:password@team.test' '-e .'"
+    exporter = f"#!/bin/sh\nprintf '%s\\n' {lines} '../lib ; python_version > \"3\"' \"lxml==5.1$HASH\""
+    write(tmp_path, {"app/pyproject.toml": BUILDABLE, "app/pdm.lock": "", "bin/pdm": exporter})
     monkeypatch.setenv("PATH", str(tmp_path / "bin"))
-    with pytest.raises(UserError, match="needs uv"):
+    with pytest.raises(UserError, match="needs pdm"):
         read_requirements("app", tmp_path)
-    (tmp_path / "bin/uv").chmod(0o755)
-    assert read_requirements("app", tmp_path) == ["--no-deps", "-e ./app", './lib ; python_version > "3"', "lxml==5.1"]
+    (tmp_path / "bin/pdm").chmod(0o755)
+    with pytest.raises(UserError, match="no hash for lxml"):
+        read_requirements("app", tmp_path)
+    monkeypatch.setenv("HASH", " --hash=sha256:ab")
+    assert read_requirements("app", tmp_path) == [
+        "--no-deps",
+        "--extra-index-url https://team.test",
+        "-e ./app",
+        './lib ; python_version > "3"',
+        "lxml==5.1 --hash=sha256:ab",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("locks", "cause"), [(["poetry.lock", "pylock.toml"], "several lock files"), (["pixi.lock"], "pixi.lock")]
+)
+def test_no_lock_file_is_ignored(tmp_path, locks: list[str], cause: str) -> None:
+    write(tmp_path, {"pyproject.toml": BUILDABLE, **dict.fromkeys(locks, "")})
+    with pytest.raises(UserError, match=cause):
+        read_requirements("pyproject.toml", tmp_path)
+
+
+def test_a_pylock_file_becomes_lines_for_the_machine(tmp_path) -> None:
+    lock = """
+        lock-version = "1.0"
+        created-by = "test"
+        packages = [
+            {name = "app", directory = {path = ".", editable = true}},
+            {name = "coterie", directory = {path = "/elsewhere"}},
+            {name = "fork", vcs = {type = "git", url = "https://t@team.test/a", commit-id = "1", subdirectory = "b"}},
+            {name = "own", archive = {url = "https://team.test/own.zip", hashes = {sha256 = "ab"}}},
+            {name = "win", marker = "os_name == 'nt'", wheels = [{url = "https://team.test/win-1-py3-none-win32.whl"}]},
+        ]
+    """
+    write(tmp_path, {"app/pyproject.toml": BUILDABLE, "app/pylock.toml": lock})
+    lines, sources = split_sources(read_requirements("app", tmp_path))
+    assert lines == ["--no-deps"]
+    assert select_locked(sources.lock) == [
+        "-e ./app",
+        "fork @ git+https://team.test/a@1#subdirectory=b",
+        "own @ https://team.test/own.zip#sha256=ab",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        (".config/pip/pip.conf", "[global]\nindex-url = https://other.test\n[install]\nindex_url = {}"),
+        (".pip/pip.conf", "[global]\nindex-url = {}"),
+        (".config/uv/uv.toml", '[[index]]\nurl = "{}"\ndefault = true'),
+        ("uv.toml", '[pip]\nindex-url = "{}"'),
+    ],
+)
+def test_the_callers_index_travels_without_its_login(tmp_path, monkeypatch, name: str, text: str) -> None:
+    write(tmp_path, {name: text.format("https://ann:password@team.test/simple")})
+    monkeypatch.delenv("PIP_CONFIG_FILE")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("XDG_CONFIG_HOME")
+    _, sources = split_sources(read_requirements(["lxml"], tmp_path))
+    assert sources.settings["index-url"] == ["https://team.test/simple"]
+    assert sources.guarded == ["https://team.test/simple"]
+    assert "password" not in repr(sources)
+
+
+def test_different_indexes_of_pip_and_uv_need_a_choice(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("PIP_INDEX_URL", "https://one.test")
+    monkeypatch.setenv("UV_DEFAULT_INDEX", "https://two.test")
+    write(tmp_path, {"pyproject.toml": BUILDABLE, "a.py": "# /// script\n# ///"})
+    for requirements in (["lxml"], "pyproject.toml", "a.py"):
+        with pytest.raises(UserError, match=r"pip uses the index https://one\.test, but uv"):
+            read_requirements(requirements, tmp_path)
+    lines = ["--index-url https://${TOKEN}@two.test", "lxml"]
+    assert split_sources(read_requirements(lines, tmp_path))[0] == lines
+
+
+def test_another_index_gives_another_environment(monkeypatch) -> None:
+    before = compute_key(["lxml"])
+    monkeypatch.setenv("PIP_INDEX_URL", "https://team.test")
+    assert compute_key(["lxml"]) != before
 
 
 def install(environment: Path, name: str, origin: dict | None = None) -> None:
@@ -83,6 +170,13 @@ def test_a_virtual_environment_gives_its_exact_packages(tmp_path) -> None:
         ("pyproject.toml", "[project", "invalid TOML"),
         ("pyproject.toml", "[tool.ruff]", "no dependencies"),
         ("pyproject.toml", '[project]\ndependencies = ["own"]\n[tool.uv.sources]\nown = {path = "lib"}', "only uv"),
+        ("pyproject.toml", f'{BUILDABLE}[[tool.uv.index]]\nurl = "https://team.test"', "no lock file"),
+        ("pyproject.toml", f'{BUILDABLE}[[tool.poetry.source]]\nurl = "https://team.test"', "no lock file"),
+        ("pyproject.toml", f"{BUILDABLE}[tool.uv]\nindex = 1", "cannot read the indexes"),
+        ("pylock.toml", "packages = [1]", "not a valid lock file"),
+        ("pylock.toml", 'lock-version = "2.0"\ncreated-by = "test"', "not a valid lock file"),
+        ("list", "--extra-index-url https://token@team.test", "have the login"),
+        ("list", "own @ git+https://ann:password@team.test/own", "have the login"),
     ],
 )
 def test_what_would_install_other_packages_is_refused(tmp_path, name: str, text: str, cause: str) -> None:

@@ -20,6 +20,7 @@ from coterie.engine.executor.pacing import Pacer
 from coterie.engine.functions.archives import Archives
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.remote_step import main
+from coterie.formats.package_sources import split_sources
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.errors import UserError
 
@@ -191,4 +192,4 @@ def test_another_machine_cannot_name_a_local_file(tmp_path, member: str) -> None
 def test_requirements_never_include_coterie(tmp_path, encoding: str) -> None:
     text = "Coterie[mcp]==0.5.0 \\\r\n --hash=x\r\n# comment\r\n\r\ncoterie-extras\r\nlxml>=5\r\n"
     (tmp_path / "list").write_bytes(text.encode(encoding))
-    assert read_requirements("list", tmp_path) == ["coterie-extras", "lxml>=5"]
+    assert split_sources(read_requirements("list", tmp_path))[0] == ["coterie-extras", "lxml>=5"]

@@ -48,6 +48,8 @@ class Distribution:
     count_machines: Callable[[Sequence[str]], int] = lambda _: 1
     labels: Sequence[str] = ()
     """What the machines need to load the run's functions and values."""
+    package_secrets: Sequence[str] = ()
+    """Those that the installation of the requirements gets."""
 
     def find_fleet(self, step: StepSpec) -> Fleet:
         labels = list_labels([step])
@@ -117,7 +119,7 @@ def plan_map(
     """Like `plan_distribution`, for a workflow whose only step is a map, and whose list the caller uploads."""
     make_plan(spec, check_step=StepExecutorFactory.check_step)
     check_distributable(spec, "job")
-    builder = _create_builder(spec, spec.steps, distribution, source)
+    builder = _create_builder(spec, spec.steps, replace(distribution, package_secrets=secrets), source)
     queue = QueueOptions(builder.fleets, has_exact_results=True, is_strict=True, env=env or {})
     payload = build_payload(spec, {}, replace(distribution.options, queue=queue))
     return DistributedPlan(_encode(spec, builder.build_list(plan, secrets)), payload, "map")
@@ -147,7 +149,16 @@ def _create_builder(
         )
     fleets = {step.id: distribution.find_fleet(step) for step in maps}
     requirements = distribution.options.requirements
-    return JobBuilder(spec, has_source, requirements, fleets, distribution.env, distribution.labels, pilots_max)
+    return JobBuilder(
+        spec,
+        has_source,
+        requirements,
+        fleets,
+        distribution.env,
+        distribution.labels,
+        pilots_max,
+        distribution.package_secrets,
+    )
 
 
 def add_outputs_step(spec: WorkflowSpec) -> WorkflowSpec:

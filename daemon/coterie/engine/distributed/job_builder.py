@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from coterie.engine.distributed import packages
 from coterie.engine.distributed.conditions import build_job_condition
 from coterie.engine.distributed.payload import (
     COMMAND,
@@ -24,7 +23,7 @@ from coterie.engine.distributed.payload import (
 from coterie.engine.executor.step_state import FILES_DIR
 from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.queue.listing import build_plan, count_lanes, get_child
-from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, LANES_OUTPUT
+from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, LANES_OUTPUT, PACKAGES_COMMAND, PACKAGES_DIR
 from coterie.generated.steps import PREPARE_ENGINE, sanitize_name
 from coterie.lists.pilots import DISPATCHER_STEP, PILOTS_MAX, Fleet, build_strategy
 from coterie.lists.plan import ITEMS_MAX, Plan
@@ -66,6 +65,8 @@ class JobBuilder:
     labels: Sequence[str] = ()
     """For the jobs that load the run's functions and values."""
     pilots_max: int = PILOTS_MAX
+    package_secrets: Sequence[str] = ()
+    """Those that the installation of the requirements gets."""
 
     def build_whole_workflow(self) -> dict[str, Job]:
         name = self.spec.name or self.spec.id
@@ -121,7 +122,8 @@ class JobBuilder:
         job["name"] += f" (pilot {_wrap('matrix.pilot')})"
         job["continue-on-error"] = True
         job["strategy"] = build_strategy(plan, plan.total, self.fleets[step.id], self.pilots_max)
-        job["outputs"] = _forward_outputs("problem")
+        reporters = ("step", "packages", "install") if self.requirements else ("step",)
+        job["outputs"] = {"problem": _wrap(" || ".join(f"steps.{name}.outputs.problem" for name in reporters))}
         last = job["steps"][-1]
         del last["run"]
         last["uses"] = f"{PILOT_ACTION}@v1"
@@ -169,12 +171,15 @@ class JobBuilder:
     def _build_setup(self, executed: Iterable[StepSpec] = ()) -> list[object]:
         steps: list[object] = [{"uses": "actions/checkout@v4"}] if self.has_source else []
         if self.requirements:
-            cache = {"path": f"~/{packages.ENVIRONMENT_DIR}", "key": _wrap("steps.packages.outputs.key")}
+            cache = {"path": f"~/{PACKAGES_DIR}", "key": _wrap("steps.packages.outputs.key")}
             is_missing = "steps.cache.outputs.cache-hit != 'true'"
+            secrets = {name: _wrap(f"secrets.{name}") for name in self.package_secrets}
+            env = {"env": secrets} if secrets else {}
+            install = {"id": "install", "name": "Install the requirements", "run": f"{PACKAGES_COMMAND} install"}
             steps += [
-                {"id": "packages", "name": "Identify the requirements", "run": f"{packages.COMMAND} identify"},
+                {"id": "packages", "name": "Identify the requirements", "run": f"{PACKAGES_COMMAND} identify", **env},
                 {"id": "cache", "uses": "actions/cache/restore@v4", "with": cache},
-                {"if": is_missing, "name": "Install the requirements", "run": f"{packages.COMMAND} install"},
+                {"if": is_missing, **install, **env},
                 {"if": is_missing, "uses": "actions/cache/save@v4", "with": cache},
             ]
         for name in {step.state for step in executed if step.state}:

@@ -13,8 +13,10 @@ from coterie.engine.distributed.document import (
     plan_distribution,
 )
 from coterie.engine.distributed.job_builder import ANY_PEER
-from coterie.engine.distributed.payload import EVENT_VARIABLE
+from coterie.engine.distributed.payload import EVENT_VARIABLE, KEY
 from coterie.engine.model import Json, WorkflowSpec
+from coterie.formats.generated_steps import PACKAGES_COMMAND
+from coterie.formats.package_sources import split_sources
 from coterie.generated.steps import escape_expressions
 from coterie_protocols.names import DISPATCHER_LABEL, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
@@ -60,7 +62,11 @@ def build_scheduled_workflow(
     document: dict[str, Any] = json.loads(plan.text)
     zone = {"timezone": timezone} if timezone else {}
     document["on"] = {"schedule": [{"cron": cron, **zone} for cron in crons], EVENT: {}}
-    payload = escape_expressions(json.dumps(plan.payload, ensure_ascii=False, separators=(",", ":")))
+    payload = _encode_payload(plan.payload)
+    # The hashes of a lock file are large, and every step has its own copy. Only the installation needs them.
+    options = plan.payload[KEY]["options"]
+    options = options | {"requirements": split_sources(options["requirements"])[0]}
+    short_payload = _encode_payload({KEY: plan.payload[KEY] | {"options": options}})
     for job in document["jobs"].values():
         own_labels = job["runs-on"]
         job["runs-on"] = list(dict.fromkeys((ANY_PEER, *labels, *own_labels)))
@@ -72,10 +78,15 @@ def build_scheduled_workflow(
             job["steps"][-1]["env"] |= {**env, EVENT_VARIABLE: "${{ runner.temp }}/workflow.json"}
         for step in job["steps"]:
             if "run" in step:
-                step["run"] = _SCRIPT % (_build_interpreter_check(python), payload, step["run"])
+                embedded = payload if step["run"].startswith(PACKAGES_COMMAND) else short_payload
+                step["run"] = _SCRIPT % (_build_interpreter_check(python), embedded, step["run"])
                 if env:
                     step["env"] = {**env, **step.get("env", {})}
     return json.dumps(document, ensure_ascii=False, indent=1)
+
+
+def _encode_payload(payload: Mapping[str, Json]) -> str:
+    return escape_expressions(json.dumps(payload, ensure_ascii=False, separators=(",", ":")))
 
 
 def _build_interpreter_check(python: str | None) -> str:

@@ -113,7 +113,7 @@ class _ExecCommand(click.Command):
     "--requirements",
     type=_PATH,
     metavar="PATH",
-    help="Install the packages of a requirements file, a pyproject.toml, a script or a virtual environment.",
+    help="Install the packages of a requirements or lock file, a pyproject.toml, a script or a virtual environment.",
 )
 @click.option("--no-cache", is_flag=True, help="Start with an empty ~/.cache, and do not keep it.")
 @single_option("--setup", metavar="COMMAND", help="A shell command that runs first, once on each machine.")

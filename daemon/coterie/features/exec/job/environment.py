@@ -15,9 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.features.exec.invocation import REQUIREMENTS_FILE
-from coterie.generated.local_requirements import describe_local_requirements
-from coterie.generated.packages import compute_key, install
-from coterie_protocols.errors import UserError
+from coterie.generated.packages import compute_key, describe_local_files, install
 
 KEPT_MAX: Final = 3
 """Each change to a local package gives a new environment."""
@@ -35,15 +33,14 @@ def enter_environment(tree: Path, directory: Path, setup: str) -> Generator[bool
     top = (Path.home() / ".cache").resolve() / "coterie" / "environments"
     top.mkdir(parents=True, exist_ok=True)
     with chdir(directory):
-        is_local = any(describe_local_requirements(requirements, tree))
+        is_local = any(describe_local_files(requirements, tree))
         key = hashlib.sha256(json.dumps([compute_key(requirements, tree), setup]).encode()).hexdigest()[:32]
         with (top / f"{key}.build").open("w") as build:
             fcntl.flock(build, fcntl.LOCK_EX)
             environment = _take_unchanged(top, key)
             if not (environment / _MARKER).exists():
                 _delete_old(top)
-                if code := install(requirements, environment):
-                    raise UserError(f"installing the --requirements failed with exit code {code}")
+                install(requirements, environment)
             _write_marker(environment)
     os.environ["PATH"] = f"{environment / 'bin'}:{os.environ['PATH']}"
     os.environ["VIRTUAL_ENV"] = str(environment)

@@ -71,7 +71,6 @@ class Submission:
         self._uploads = Uploads(client, self._tree, scratch)
         self._files = InputFiles(self._tree, options.each_file)
         _refuse_expanded_pattern(options)
-        self._requirements = _read_requirements(options, self._tree)
         self._arguments = rewrite_arguments(options.arguments, options.outputs)
         self.items = select_items(options, map(self._tree.to_item, self._files.names), scratch)
         kind = ItemKind.ROW if options.has_rows else ItemKind.LINE
@@ -118,6 +117,8 @@ class Submission:
             submitter,
             secrets.build_job_variables() if secrets else {},
         )
+        variables = [*self._builder.invocation.env, *self._builder.secrets]
+        self._requirements = _read_requirements(options, self._tree, variables)
 
     def _select_output_seed(self) -> "OutputSeed | None":
         """The runs of a schedule start empty, because today's files would be outdated by then."""
@@ -188,7 +189,7 @@ class Submission:
             has_stdin=options.stdin or options.each_chunk is not None,
             has_rows=options.has_rows,
             aliases=self._aliases,
-            has_requirements=self._requirements is not None,
+            has_requirements=options.requirements is not None,
             has_changes=bool(options.change_option),
             has_repository=self._has_repository,
             has_baseline=self._output_seed is not None,
@@ -340,12 +341,12 @@ def _refuse_expanded_pattern(options: Options) -> None:
         raise UserError(f"{program} is not a program", "quote the pattern: --each-file 'scans/*.png'")
 
 
-def _read_requirements(options: Options, tree: LocalTree) -> list[str] | None:
+def _read_requirements(options: Options, tree: LocalTree, variables: Sequence[str]) -> list[str] | None:
     if options.requirements is None:
         return None
     from coterie.client.requirements import read_requirements
 
-    return read_requirements(options.requirements, tree.root, Path.cwd())
+    return read_requirements(options.requirements, tree.root, Path.cwd(), variables)
 
 
 def _read_crons(options: Options) -> Sequence[str]:
