@@ -169,7 +169,7 @@ grace_s: 10.0
 
 # How jobs are isolated from this machine.
 # auto: use the first of bwrap, landlock and host that works here. `coterie doctor` shows which level is used, and why
-#   a stronger level is unavailable.
+#   a stronger level is unavailable. If only host works, this machine runs only its own jobs.
 # bwrap: each job runs in its own namespaces, as with bubblewrap. Home directories and this daemon's data are hidden,
 #   and /tmp and the process list are private. Changes outside the workspace, such as those made by
 #   `sudo apt-get install`, are visible only to that job.

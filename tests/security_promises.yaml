@@ -532,6 +532,20 @@
       tests:
         - test_every_order_of_every_small_history_converges
     - promise: >-
+        A temporary machine gets only the files of unfinished runs that it may take, and no named state, shared secret or
+        protected job, [unless its invitation grants those](../operation/machines.md#what-a-temporary-machine-can-read).
+      tests:
+        - test_it_reads_nothing_of_the_past
+        - test_random_faults_give_it_no_file_that_it_may_not_read
+        - test_an_artifact_passes_between_them_but_naming_an_old_file_gives_no_access
+        - test_secrets_are_encrypted_only_for_those_with_the_privilege
+        - test_the_voters_grant_no_protected_job_to_a_machine_that_ignores_its_restrictions
+    - promise: >-
+        A machine without a sandbox runs only its own jobs, unless its owner has set `isolation: host`.
+      tests:
+        - test_a_machine_without_a_sandbox_runs_only_its_own_jobs
+        - test_jobs_of_other_machines_wait_until_the_owner_accepts_that
+    - promise: >-
         A removed machine is disconnected, and its work continues on other machines.
       tests:
         - test_machine_removed_during_a_job_can_rejoin_with_a_new_invitation

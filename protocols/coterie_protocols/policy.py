@@ -22,6 +22,7 @@ from coterie_protocols.names import (
     STATE_ACTION,
     PeerId,
 )
+from coterie_protocols.privileges import Privilege
 
 if TYPE_CHECKING:
     from coterie_protocols.encoding import Value
@@ -46,6 +47,7 @@ _GAP_REASONS: Final[Mapping[SandboxGap, str]] = {
         "the program in a step, or push the reviewed commit to a branch of your own"
     ),
 }
+LACKS_SANDBOX: Final = "has no sandbox, so it runs only its own jobs unless its owner sets `isolation: host`"
 STANDARD_ISOLATION_HINT: Final = "on a disposable machine, `untrusted_isolation: standard` lifts the requirement"
 
 
@@ -57,7 +59,8 @@ class Policy:
     lowercase except for the ref. A task satisfies `labels` if it requests at least one of them, and `tags` if it has at
     least one of them. `pinned` allows only actions that are pinned to a full commit hash. If `network` is `none`, only
     jobs without network access are allowed. Without `shells`, the jobs of debug runs are denied. Without
-    `untrusted`, runs of untrusted code are denied. `sandbox_gap` is detected by the machine, not set by its owner.
+    `untrusted`, runs of untrusted code are denied. `sandbox_gap` and `lacks_sandbox` are detected by the machine, not
+    set by its owner. With `lacks_sandbox`, it runs only its own jobs.
     """
 
     submitters: Allowlist = None
@@ -72,6 +75,7 @@ class Policy:
     shells: bool = True
     untrusted: bool = True
     sandbox_gap: SandboxGap = ""
+    lacks_sandbox: bool = False
 
 
 ALLOW_ALL: Final = Policy()
@@ -93,7 +97,8 @@ class TaskFacts:
     `owners` holds the submitter and, for an automatically started run, the member that registered the workflow. If
     `steps` is false, the task only evaluates expressions, so it has no labels and needs no network. If `for_worker` is
     true, the task goes to a program that the machine's owner runs, so only the policy's `submitters` and `events`
-    apply.
+    apply. `privileges` are those that a temporary member needs for the task. If a poller fetched the run's commit,
+    `added_by` has the members that have added or recorded the repository.
     """
 
     owners: tuple[PeerId, ...]
@@ -107,6 +112,12 @@ class TaskFacts:
     tags: tuple[str, ...] = ()
     is_debug: bool = False
     is_untrusted: bool = False
+    privileges: tuple[Privilege, ...] = ()
+    added_by: tuple[PeerId, ...] = ()
+
+    def belongs_to(self, peer: PeerId) -> bool:
+        """Return whether no other member has had a say in what the task runs."""
+        return set(self.owners) == {peer} and (not self.added_by or peer in self.added_by)
 
 
 @lru_cache(maxsize=8192)  # the scheduler checks every waiting task repeatedly
@@ -297,6 +308,7 @@ def parse_policy_untrusted(value: object) -> Policy:
         shells=not fields.has("shells") or fields.flag("shells"),
         untrusted=not fields.has("untrusted") or fields.flag("untrusted"),
         sandbox_gap=next((known for known in _GAP_REASONS if known == gap), "kernel" if gap else ""),
+        lacks_sandbox=fields.has("lacks_sandbox") and fields.flag("lacks_sandbox"),
         network=cast(Literal["any", "none"], fields.choice("network", frozenset({"any", "none"})))
         if fields.has("network")
         else "any",

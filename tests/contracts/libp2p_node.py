@@ -51,6 +51,7 @@ async def open_libp2p_node(
     blocks: Blocks | None = None,
     members: Callable[[], Collection[PeerId]] = tuple,
     awaited: Callable[[], Collection[PeerId]] = tuple,
+    may_read_all: Callable[[PeerId], bool] | None = None,
 ) -> AsyncGenerator[Libp2pNode]:
     node = Libp2pNode()
     key, rng = make_node_key(number), random.Random(number)
@@ -65,6 +66,7 @@ async def open_libp2p_node(
         peer_store,
         blocks,
         awaited,
+        may_read_all,
     ) as network:
         node.network = node.libp2p = network
         yield node

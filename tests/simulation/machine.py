@@ -15,6 +15,7 @@ from coterie.node.ports.tasks import Launcher
 from coterie.node.store.errors import StoreFailed
 from coterie.node.transfer.blob_download import ActiveFetch
 from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.fetch_access import RestrictedFetches
 from coterie_protocols.clock.clock import EventReader
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.ops import Register, RunId, Submit, Unregister
@@ -191,7 +192,7 @@ class Machine:
             self.name,
             self.peer_id,
             peer.deliver,
-            make_request_handler(self.files, downloads),
+            RestrictedFetches(make_request_handler(self.files, downloads), peer.replica),
             lambda other: other in members.members,
             self.book,
             peer.replica.group_keys.get_aliases(),

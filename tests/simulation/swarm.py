@@ -17,6 +17,8 @@ from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry
 from coterie_protocols.clock.ops import SERVER_LABEL, TEMPORARY_LABEL, Role, RunId, Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.privileges import Privilege, format_privilege_labels
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.resources import MachineStatus
 from coterie_protocols.scheduling.settings import SchedulerSettings
@@ -65,6 +67,8 @@ class Member:
     machine: MachineStatus | None = None
     is_invited_server: bool = False
     is_temporary: bool = False
+    privileges: tuple[Privilege, ...] = ()
+    policy: Policy = ALLOW_ALL
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +110,8 @@ class NewCoterie:
             coterie=coterie,
             invite=invite.peer_id,
             roles=member.roles,
-            labels=(SERVER_LABEL,) * member.is_invited_server + (TEMPORARY_LABEL,) * member.is_temporary,
+            labels=(SERVER_LABEL,) * member.is_invited_server
+            + (TEMPORARY_LABEL, *format_privilege_labels(member.privileges)) * member.is_temporary,
             expires_ms=EXPIRES_MS,
             uses=1,
         )
@@ -177,6 +182,7 @@ class Swarm:
             labels=member.labels,
             slots=member.slots,
             machine=member.machine,
+            policy=member.policy,
             lease_s=self.settings.lease_s,
             when_isolated="stop" if self.settings.stop_when_isolated else "continue",
         )

@@ -151,8 +151,10 @@ class Demo:
         status = self.machines[0].client.status()
         say(f"{self._list_names()} found each other over libp2p.", GREEN)
         isolation = status["isolation"]
-        if loss := isolation["problem"] or isolation["loss"]:
-            say(f"Weaker sandbox: {loss}. Fix: {isolation['remedy']}")
+        if isolation["level"] == "host":
+            say("Weaker sandbox: none works here, so jobs are not isolated. Fix: see `coterie doctor`")
+        elif isolation["loss"]:
+            say(f"Weaker sandbox: {isolation['loss']}. Fix: {isolation['remedy']}")
 
     def submit(self, scraper: Path) -> None:
         project = self.directory / "project"

@@ -1,5 +1,6 @@
 """Tests a daemon in a container that denies namespaces and Landlock, as many containers do."""
 
+import json
 import os
 import re
 import subprocess
@@ -8,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from coterie.app.init_and_join import init_coterie
-from support.real_daemon import DaemonProcess, kill_on_exit, until
+from coterie.app.init_and_join import init_coterie, join
+from support.exec_user import User, finish
+from support.real_daemon import DaemonProcess, kill_on_exit, make_isolated_env, until
 
 pytestmark = pytest.mark.daemons
 
@@ -44,6 +46,59 @@ def test_auto_runs_jobs_without_a_sandbox_and_warns(tmp_path: Path) -> None:
         assert "Isolation: host; bwrap is not available: " in log
         assert "Fix: " in log
         assert "jobs are not isolated" in daemon.stop().stderr
+
+
+@pytest.mark.slow
+def test_jobs_of_other_machines_wait_until_the_owner_accepts_that(tmp_path: Path) -> None:
+    init_coterie(tmp_path / "laptop", "home")
+    laptop = DaemonProcess(tmp_path / "laptop", settings={"slots": 0})
+    bare = DaemonProcess(tmp_path / "bare", wrapper=WITHOUT_SANDBOX, settings={"isolation": "auto"})
+    (tmp_path / "ci.yml").write_text(FLOW)
+    with kill_on_exit(laptop, bare):
+        laptop.start().wait_until_ready()
+        token = laptop.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
+        join(bare.data_dir, token, "bare", (), 2)
+        assert "runs no jobs of other machines" in bare.start().wait_until_ready()["isolation"]["problem"]
+        until(lambda: laptop.run_command("peer", "list").stdout, lambda table: "no sandbox" in table, 30.0)
+        foreign, own = laptop.submit(tmp_path / "ci.yml"), bare.submit(tmp_path / "ci.yml")
+        assert bare.wait_until_finished(own)["status"] == "success"
+        [job] = laptop.client.run(foreign)["jobs"]
+        assert job["status"] == "queued"
+        assert "bare has no sandbox, so it runs only its own jobs" in job["reason"]
+        user = User(laptop, tmp_path / "ann")
+        user.write("list", "x\n")
+        commands = [user.start("--", "echo", "x"), user.start("--each", "list", "--", "echo")]
+        for command in commands:
+            assert any(b"no sandbox" in line for line in command.stderr)
+        bare.stop()
+        bare.settings = {**bare.settings, "isolation": "host"}
+        bare.start().wait_until_ready()
+        assert laptop.wait_until_finished(foreign)["status"] == "success"
+        assert [finish(command, 0)[0] for command in commands] == [b"x\n", b"x\n"]
+        assert "no sandbox" not in laptop.run_command("peer", "list").stdout
+
+
+@pytest.mark.slow
+def test_the_machines_of_a_testnet_run_each_others_jobs(tmp_path: Path) -> None:
+    (project := tmp_path / "project").mkdir()
+    (project / "README").touch()
+
+    def run(*arguments: str) -> subprocess.CompletedProcess:
+        command, env = [*WITHOUT_SANDBOX, sys.executable, "-m", "coterie", *arguments], make_isolated_env(tmp_path)
+        options = {"cwd": project, "env": env, "stdin": subprocess.DEVNULL, "text": True, "timeout": 100}
+        return subprocess.run(command, capture_output=True, check=False, **options)
+
+    directory = ("--dir", str(tmp_path / "net"))
+    try:
+        started = run("testnet", "up", "--peers", "2", "--json", *directory)
+        assert started.returncode == 0, started.stderr
+        assert "the testnet has `isolation: host`" in started.stderr
+        first, second = json.loads(started.stdout)["peers"]
+        for submitter, machine in ((first, second), (second, first)):
+            result = run("--socket", submitter["socket"], "exec", "--on", machine["name"], "--", "true")
+            assert result.returncode == 0, result.stderr
+    finally:
+        run("testnet", "down", *directory)
 
 
 def test_a_forks_job_waits_until_the_owner_lifts_the_strict_sandbox(tmp_path: Path) -> None:

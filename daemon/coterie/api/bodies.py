@@ -7,6 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from coterie.cluster.requests import PathText, StepId
 from coterie.formats.request_fields import ShortString
 from coterie_protocols.clock.ops import LABELS_MAX, REASON_CHARS_MAX, Role
+from coterie_protocols.privileges import PRIVILEGES, Privilege
 from coterie_protocols.scheduling.authority.approval import APPROVERS_MAX
 
 USES_MAX = 1_000_000
@@ -94,6 +95,8 @@ class InviteBody(_Body):
     """Whether the machine becomes a server."""
     temporary: bool = False
     """Whether the machines are expected to vanish. `roles` must then be only `work`."""
+    privileges: Annotated[tuple[Privilege, ...], Field(max_length=len(PRIVILEGES))] = ()
+    """What temporary machines get beyond the files of the runs that they may take."""
     contact: Annotated[str, Field(max_length=512)] = ""
     """An address of a member, with its peer ID, that the token must have because the machine can reach it."""
 

@@ -43,6 +43,7 @@ from coterie.node.network.identity_file import load_identity
 from coterie.node.store.blobs.blob_store import BlobStore
 from coterie.node.store.blobs.block_files import BlockFiles, BlockIndex
 from coterie.node.store.sqlite import SqliteStore
+from coterie.node.transfer.fetch_access import RestrictedFetches
 from coterie.node.transfer.fetch_server import create_fetch_handler, create_log_finder
 from coterie.sandbox.isolation.strict import StrictUnavailable
 from coterie.settings.reloader import SettingsReloader
@@ -196,24 +197,34 @@ async def _open_resources(
                     aliases=replica.coterie.get_aliases(),
                 ),
                 components.peer.deliver,
-                create_fetch_handler(
-                    components.blobs,
-                    components.logs,
-                    create_log_finder(replica.runs),
-                    components.uploads,
-                    components.source_chunks,
-                    components.downloads,
-                ),
+                _build_fetch_handler(components),
                 lambda peer: peer in replica.members,
                 random.Random(secrets.randbits(64)),
                 lambda: replica.members,
                 components.store,
                 BlockFiles(components.blobs, index),
                 replica.coterie.get_awaited_members,
+                replica.capacity.file_access.may_read_all,
             ) as network,
         ):
             save_port(settings, network, components.store)
             await _serve(settings, key, components, network, listener, control)
+
+
+def _build_fetch_handler(components: DaemonComponents) -> RestrictedFetches:
+    replica = components.peer.replica
+    serve = create_fetch_handler(
+        components.blobs,
+        components.logs,
+        create_log_finder(replica.runs),
+        components.uploads,
+        components.source_chunks,
+        components.downloads,
+    )
+    images = components.jobs.job_images
+    return RestrictedFetches(
+        serve, replica, components.blobs.attachments.list_series, lambda: images.read_index().blobs
+    )
 
 
 async def _serve(

@@ -70,13 +70,13 @@ class MachineProfile:
     strict: Isolation | StrictUnavailable | None
 
     def build_policy(self, settings: Settings) -> Policy:
-        """Return the policy to announce: the owner's, and what this machine lacks for untrusted jobs."""
+        """Return the policy to announce: the owner's, and the sandboxes that this machine lacks."""
         gap: SandboxGap = ""
         if isinstance(self.strict, StrictUnavailable):
             gap = self.strict.gap
         elif self.strict is not None and CONTAINERS_LABEL in self.detected_labels:
             gap = "containers"
-        return replace(settings.policy.to_policy(), sandbox_gap=gap)
+        return replace(settings.policy.to_policy(), sandbox_gap=gap, lacks_sandbox=self.isolation.is_unwanted_host)
 
     def list_labels(self, settings: Settings) -> frozenset[str]:
         """Return all labels in lowercase. Raise UserError if they are too long for an announcement."""

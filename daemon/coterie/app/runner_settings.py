@@ -139,6 +139,8 @@ def build_isolation_view(
         if strict.remedy not in isolation.remedy:
             meaning += f" (fix: {strict.remedy})"
     problem, loss = (isolation.problem, isolation.loss) if slots else ("", "")
+    if problem and isolation.is_unwanted_host:
+        problem += ", so this machine runs no jobs of other machines"
     if loss and isinstance(strict, StrictUnavailable):
         loss += UNTRUSTED_DECLINED
     return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.remedy, loss)

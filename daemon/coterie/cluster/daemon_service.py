@@ -414,7 +414,7 @@ class DaemonService:
                 "omit --uses and --role; to add roles later, use: coterie peer role",
             )
         if TEMPORARY_LABEL in labels:
-            check_temporary_invitation(self._replica, roles)
+            check_temporary_invitation(self._replica, roles, labels)
         if len(labels) > LABELS_MAX or not 1 <= uses <= 1_000_000 or not 0 < valid_s <= INVITE_VALID_S_MAX:
             raise UserError(
                 "the number of labels, the number of uses or the validity period is out of range",

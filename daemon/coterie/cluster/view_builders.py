@@ -369,6 +369,8 @@ def build_member_view(
         version=name_release(replica.members.get_version(peer)),
         is_voter=peer in replica.finality.voters,
         is_temporary=member.is_temporary,
+        privileges=tuple(sorted(member.privileges)) if member.is_temporary else (),
+        lacks_sandbox=replica.capacity.get_policy(peer).lacks_sandbox,
     )
 
 

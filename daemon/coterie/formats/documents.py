@@ -120,6 +120,8 @@ class MemberDocument(TypedDict):
     version: str
     is_voter: bool
     is_temporary: bool
+    privileges: NotRequired[list[str]]
+    lacks_sandbox: NotRequired[bool]
 
 
 class FormerMemberDocument(TypedDict):

@@ -328,6 +328,8 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
         value["untrusted"] = facts.untrusted
     if facts.kind:
         value["kind"] = facts.kind
+    if facts.secret_jobs:
+        value["secret_jobs"] = list(facts.secret_jobs)
     if facts.provenance:
         value["provenance"] = {**provenance_to_value(facts.provenance)}
     return value

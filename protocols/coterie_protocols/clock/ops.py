@@ -39,6 +39,7 @@ from coterie_protocols.names import Cid, PeerId
 from coterie_protocols.names import Placement as Placement
 from coterie_protocols.names import RunId as RunId
 from coterie_protocols.names import Status as Status
+from coterie_protocols.privileges import PRIVILEGE_LABEL_PREFIX
 
 Role = Literal["admin", "submit", "work", "observe", "vouch", "server"]
 ROLES: Final[frozenset[str]] = frozenset({"admin", "submit", "work", "observe"})
@@ -109,7 +110,8 @@ class Certificate:
     @property
     def offered_labels(self) -> tuple[str, ...]:
         """The `runs-on` labels of the invited peer."""
-        return tuple(label for label in self.labels if label not in (SERVER_LABEL, TEMPORARY_LABEL))
+        labels = (label for label in self.labels if label not in (SERVER_LABEL, TEMPORARY_LABEL))
+        return tuple(label for label in labels if not label.startswith(PRIVILEGE_LABEL_PREFIX))
 
 
 @dataclass(frozen=True, slots=True)

@@ -156,6 +156,8 @@ class RunFacts:
     """Read this through `get_declared_origin`, which also understands the facts of older releases."""
     kind: str = ""
     """Read this through `read_run_kind`, which also understands the runs that have none."""
+    secret_jobs: tuple[str, ...] = ()
+    """The keys of the jobs that a temporary member runs only with the privilege `secrets`."""
 
 
 class TransitionRef(NamedTuple):

@@ -205,9 +205,18 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
             provenance=parse_provenance_untrusted(fields.raw("provenance")),
             untrusted="dependabot" if origin == "dependabot" else "fork" if origin else "",
             kind=kind if isinstance(kind, str) else "",
+            secret_jobs=_parse_secret_jobs(fields),
         )
     except BadMessage:
         return None
+
+
+def _parse_secret_jobs(facts: Fields) -> tuple[str, ...]:
+    """A malformed value must not discard the other facts, which older peers still read."""
+    try:
+        return facts.strings("secret_jobs", TASKS_MAX)
+    except BadMessage:
+        return ()
 
 
 def _parse_actions_by_job(fields: Fields) -> dict[str, tuple[str, ...]]:

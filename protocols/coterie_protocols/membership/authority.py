@@ -33,6 +33,7 @@ from coterie_protocols.membership.role_history import (
     RoleHistory,
     UnforkedLogOrder,
 )
+from coterie_protocols.privileges import Privilege
 
 REVOKED_INVITATION_REASON: Final = "its invitation had been revoked"
 NO_ROLE_HISTORIES: Final[RoleHistories] = {}
@@ -105,6 +106,14 @@ class Authority:
     def is_temporary(self, peer: PeerId) -> bool:
         """Return whether the peer is a member on which nothing may depend."""
         return peer in self.temporary
+
+    def lacks_privilege(self, peer: PeerId, privilege: Privilege) -> bool:
+        """Return whether something is withheld from a temporary member. The validity of an op never depends on this."""
+        return peer in self.temporary and privilege not in self.members[peer].privileges
+
+    def was_ever_temporary(self, peer: PeerId) -> bool:
+        member = self.find_current_or_former(peer)
+        return member is not None and member.is_temporary
 
     def had_role(self, event: Header, role: Role) -> bool:
         """Return whether the author had the role when it wrote the event. This determines which ops are effective."""

@@ -14,6 +14,7 @@ from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import ROLES, AdminOp, Genesis, Join, RecoveryKey, Role, Rules, SetSuccessor
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
+from coterie_protocols.privileges import Privilege, parse_privilege_labels
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,6 +36,8 @@ class Member:
     """The protocol version with which the peer joined."""
     is_invited_server: bool = False
     is_temporary: bool = False
+    privileges: frozenset[Privilege] = frozenset()
+    """What the invitation of a temporary member grants."""
 
 
 Members = dict[PeerId, Member]
@@ -193,4 +196,5 @@ def _member_from_join(header: Header, op: Join) -> Member:
         op.version,
         certificate.is_for_server,
         certificate.is_temporary,
+        parse_privilege_labels(certificate.labels),
     )

@@ -184,7 +184,7 @@ class LocalRequests:
             ops += tuple(self._starter.cancel_superseded(op))
         event = self._write(ops, reaction)
         if isinstance(request, RunSubmitted):
-            self._event_log.announce_plan(request.inline_plan)
+            self._announce_plan(request.inline_plan)
         run = compute_run_id(event.cid, 0) if isinstance(op, Submit) else op.run if isinstance(op, Cancel) else None
         reaction.effects.append(Reply(request.request, run))
 
@@ -217,8 +217,14 @@ class LocalRequests:
         run = compute_run_id(events[0].cid, 0) if events else None
         events.append(self._event_log.write_unannounced(observation, reaction, parents))
         self._event_log.announce_together(events)
-        self._event_log.announce_plan(request.inline_plan)
+        self._announce_plan(request.inline_plan)
         reaction.effects.append(Reply(request.request, run))
+
+    def _announce_plan(self, plan: bytes) -> None:
+        """Gossip reaches every member, so this shortcut is taken only if all of them may read any plan."""
+        authority = self._state.authority
+        if not any(authority.lacks_privilege(peer, "files") for peer in authority.temporary):
+            self._event_log.announce_plan(plan)
 
     def _find_parent_events(self, transitions: Iterable[Transition]) -> list[Cid]:
         """Return the events that a peer needs to evaluate the transitions. Raise TryLater if one is outdated."""

@@ -16,6 +16,7 @@ from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.scheduling.claims.assignment import rank
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.workers import is_for_workers
+from coterie_protocols.scheduling.file_access import FileAccess
 from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import compute_run_id
@@ -107,13 +108,14 @@ class BlobReplication:
                     run is not None
                     and run.get_status(authority) in ("queued", "running")
                     and authority.has_role(me, "work")
+                    and FileAccess(self.candidates).may_read_run(me, run)
                 ):
                     yield FetchBlobs((op.plan,), (author,), author)
                     yield from self._plan_source_fetch(run, op, author)
             elif isinstance(op, Register) and not op.shared:  # a shared workflow is registered again by its next owner
                 registration = state.registrations.get(op.name)
                 is_current = registration is not None and registration.header.cid == event.cid
-                blobs = get_referenced_blobs(op) if is_current else ()
+                blobs = get_referenced_blobs(op) if is_current and not authority.lacks_privilege(me, "files") else ()
             elif isinstance(op, Done | Saved) and authority.had_role(event.header, "work"):
                 run = state.run(op.run)
                 if run is not None and run.submission is not None:

@@ -117,6 +117,11 @@ class NoteIndex:
                     break
         self._replaced = {name: entries for name, entries in self._replaced.items() if entries}
 
+    def list_authors(self, topic: str, key: str) -> tuple[PeerId, ...]:
+        """Return the peers whose own newest note for a key has a value, whether or not it is in effect."""
+        by_author = self._notes.get(topic, {}).get(key, {})
+        return tuple(sorted(author for author, (_, value, _) in by_author.items() if value.text))
+
     def get_events(self) -> set[Cid]:
         """Return the events that contain the newest notes, and the replaced ones that can take effect again."""
         keys = (by_author for topic in self._notes.values() for by_author in topic.values())

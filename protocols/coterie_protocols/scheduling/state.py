@@ -51,6 +51,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority, find_changed_permissions, resolve_authority
 from coterie_protocols.membership.entries import AuthorityOp, Member, build_rules_op, extract_authority_ops
 from coterie_protocols.scheduling.authority.permissions import RunPermissions
+from coterie_protocols.scheduling.blob_origins import BlobOrigins
 from coterie_protocols.scheduling.caches import CacheIndex
 from coterie_protocols.scheduling.checkpoints import CheckpointIndex
 from coterie_protocols.scheduling.concurrency.groups import ConcurrencyGroups
@@ -91,6 +92,7 @@ class State:
         self._runs: dict[RunId, Run] = {}
         self.groups = ConcurrencyGroups()
         self.cache_index = CacheIndex()
+        self.blob_origins = BlobOrigins()
         self._triggers = TriggerDeduplicator()
         self._registrations = RegistrationIndex(clock)
         self._notes = NoteIndex()
@@ -244,6 +246,7 @@ class State:
             ):
                 touched |= self._apply_op(event.header, index, op)
                 continue
+            self.blob_origins.add(op, is_temporary=False)
             if isinstance(op, Done | Saved):
                 self.cache_index.add_result(event.header, index, op)
             if self.keeps_pruned_runs and run is not None and not self.is_partial:
@@ -395,6 +398,8 @@ class State:
 
     def _apply_op(self, header: Header, index: int, op: Op) -> set[Touched]:
         self.cache_index.add_other_references(get_referenced_blobs(op))
+        is_temporary = isinstance(op, Done | Saved) and self.authority.was_ever_temporary(header.author)
+        self.blob_origins.add(op, is_temporary=is_temporary)
         match op:
             case Genesis() | Join() | Rules() | Remove() | SetRoles() | SetSuccessor() | RecoveryKey() | Unknown():
                 return set()
@@ -592,6 +597,9 @@ class State:
     def get_note(self, topic: str, key: str) -> NoteValue | None:
         """Return the note for one key."""
         return self._notes.get(topic, key, self.authority)
+
+    def list_note_authors(self, topic: str, key: str) -> tuple[PeerId, ...]:
+        return self._notes.list_authors(topic, key)
 
     def references_blob(self, blob: Cid) -> bool:
         """Return whether any event references a blob other than as a cache."""

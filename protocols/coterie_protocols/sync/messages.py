@@ -44,6 +44,8 @@ MEMBER_VERSION_MIN: Final = 9
 """The version of release 0.7.0. A member with a lower one puts this peer on hold (see `scheduling/versions.py`)."""
 FORMATS_VERSION: Final = 10
 """The version of release 0.8.0, the first that offers FORMATS_LABEL."""
+PRIVILEGES_VERSION: Final = 10
+"""The first version that withholds from temporary members what their invitations do not grant."""
 VERSION: Final = 10
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

@@ -110,6 +110,22 @@ async def test_tool_can_read_its_installation_directory(tmp_path: Path, home: Pa
     assert "toolchain data" in harness.log.lines
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("level", ["bwrap", "landlock"])
+async def test_hidden_files_on_the_search_path_stay_hidden(tmp_path: Path, home: Path, level: str) -> None:
+    write_program(home / "bin/.env", "private-1")
+    write_program(home / "bin/.config/login", "private-2")
+    write_program(home / "bin/plain", "echo plain runs")
+    (home / "bin/linked").symlink_to(write_program(home / "bin/.linked-1.0/linked", "echo linked runs"))
+    write_program(home / "bin/.tools/listed", "echo listed runs")
+    harness = make_harness(tmp_path, f"{home}/bin:{home}/bin/.tools", level)
+    result = await harness.run_steps(f"- run: plain; linked; listed; grep -rs private- {home}/bin/.[ce]* || true")
+    assert result.status == "success", harness.log.text
+    assert {"plain runs", "linked runs", "listed runs"} <= set(harness.log.lines)
+    assert "private-1" not in harness.log.text
+    assert "private-2" not in harness.log.text
+
+
 def test_credentials_next_to_toolchains_are_hidden(home: Path) -> None:
     for token in (".cargo/credentials.toml", ".cabal/config", ".dotnet/corefx/key", ".m2/settings.xml", ".npmrc"):
         write_program(home / token, "")

@@ -54,6 +54,7 @@ from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.views import KeepBody, KeptRunView
 from coterie_protocols.clock.ops import SERVER_LABEL, TEMPORARY_LABEL
+from coterie_protocols.privileges import format_privilege_labels
 
 EVENTS_MAX = 1000
 RUNS_MAX = 1000
@@ -249,7 +250,7 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
     async def invite(body: bodies.InviteBody) -> InviteView:
         """Create an invitation token."""
         labels = (*body.labels, SERVER_LABEL) if body.server else body.labels
-        labels = (*labels, TEMPORARY_LABEL) if body.temporary else labels
+        labels = (*labels, TEMPORARY_LABEL, *format_privilege_labels(body.privileges)) if body.temporary else labels
         return daemon.invite(body.roles, labels, body.uses, body.valid_s, contact=body.contact)
 
     @routes.post("/v1/store/verify")

@@ -40,6 +40,8 @@ SETTINGS: dict[str, object] = {
 HEARTBEATS_PER_S_MAX: Final = 10
 """The most heartbeats a peer receives per second. Without a limit, a large testnet would saturate the machine."""
 
+NO_SANDBOX: Final = "no sandbox works here, so the testnet has `isolation: host`: jobs have all of your permissions"
+
 ProgressCallback = Callable[[str], None]
 
 
@@ -89,18 +91,28 @@ def find_live_client(state: TestnetState) -> Client:
 
 def _start(state: TestnetState, overrides: dict[str, object], report: ProgressCallback) -> TestnetState:
     from coterie.app.init_and_join import init_coterie, join
+    from coterie.sandbox.isolation.isolation import RESTART_ADVICE
     from coterie.settings.settings import load_settings
 
     config = state.dir / CONFIG_FILE
     is_large = len(state.peers) > HEARTBEATS_PER_S_MAX
     rate_limit = {"presence_interval_s": len(state.peers) / HEARTBEATS_PER_S_MAX} if is_large else {}
-    config.write_text(json.dumps(SETTINGS | rate_limit | overrides, indent=2) + "\n")  # JSON is YAML
+    values = SETTINGS | rate_limit | overrides
+    _write_settings(config, values)
     with clean_settings_environment():
         settings = load_settings(config)
     first, *others = state.peers
     report(f"starting {format_count(len(state.peers), 'machine')} on this computer")
     state = _launch(state, first, str(init_coterie(Path(first.dir), TESTNET_NAME).peer), config)
     _wait_ready(state.peers[:1])
+    isolation = Client(Path(first.socket)).status()["isolation"]
+    if isolation and isolation["level"] == "host" and "isolation" not in values:
+        # Without a sandbox, the daemons would refuse each other's jobs, although they all belong to one user.
+        report(f"warning: {NO_SANDBOX}\nfix: {isolation['remedy'].partition(RESTART_ADVICE)[0]}")
+        stop_daemons(state.peers[:1])
+        _write_settings(config, values | {"isolation": "host"})
+        state = _launch(state, first, state.peers[0].peer, config)
+        _wait_ready(state.peers[:1])
     if others:
         invitation = {"roles": ["submit", "work"], "uses": len(others), "valid_s": 3600.0}
         token = Client(Path(first.socket)).invite(invitation)["token"]
@@ -110,6 +122,10 @@ def _start(state: TestnetState, overrides: dict[str, object], report: ProgressCa
         _wait_ready(state.peers)
     _wait_converged(state.peers)
     return state
+
+
+def _write_settings(config: Path, values: dict[str, object]) -> None:
+    config.write_text(json.dumps(values, indent=2) + "\n")  # JSON is YAML
 
 
 def _launch(state: TestnetState, peer: PeerState, peer_id: str, config: Path) -> TestnetState:

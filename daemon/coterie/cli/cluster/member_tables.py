@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 MEMBER_STATE_COLORS = {"self": "green", "alive": "green", "suspect": "yellow", "gone": "red", "unknown": "dim"}
 MEMBER_STATE_LABELS = {"alive": "online", "gone": "offline"}
 RESOURCES_HEADING = "resources (reserved/total)"
+NO_SANDBOX = "no sandbox: runs only its own jobs"
 _ABSENCES = {"suspect": "unresponsive", "gone": "offline", "unknown": "offline"}
 
 
@@ -90,6 +91,10 @@ def _list_notes(member: "MemberDocument", own: "MemberDocument") -> Iterator[str
             yield "not connected to this one"
     elif member["seen_s"] is not None:
         yield f"last seen {format_ago(member['seen_s'])}"
+    if member.get("lacks_sandbox") and member["slots"]:
+        yield f"{NO_SANDBOX} (see `coterie doctor` there)"
+    if privileges := member.get("privileges"):
+        yield f"granted {', '.join(privileges)}"
     if member["version"] not in ("", own["version"]):
         yield f"release {member['version']}"
 
@@ -131,6 +136,7 @@ def _format_row(member: "MemberDocument") -> list[str]:
         colorize(
             format_member_state(member)
             + ", server" * ("server" in member["roles"])
+            + f", {NO_SANDBOX}" * bool(member.get("lacks_sandbox") and member["slots"])
             + " (not connected)" * is_disconnected,
             MEMBER_STATE_COLORS.get(member["state"], "dim"),
         ),

@@ -9,7 +9,7 @@ from coterie.cli.cluster.drain import drain
 from coterie.cli.cluster.init import renew
 from coterie.cli.cluster.member_tables import print_details, print_overview
 from coterie.cli.cluster.membership import ROLES, heir, remove, replace, role
-from coterie.cli.cluster.servers import advise_on_invited_server, build_invitation_request
+from coterie.cli.cluster.servers import advise_on_invited_server, build_invitation_request, grant_option
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import format_count, format_local_time, map_peer_names
@@ -70,6 +70,7 @@ class Duration(click.ParamType[float, str]):
     "--server", is_flag=True, help="Invite one server: a machine that stays on, and is trusted with the forge."
 )
 @click.option("--temporary", is_flag=True, help="Invite machines that only work, and are removed once they vanish.")
+@grant_option
 @click.option(
     "--role",
     "roles",
@@ -92,6 +93,7 @@ def invite(
     as_json: bool,
     server: bool,
     temporary: bool,
+    privileges: tuple[str, ...],
     roles: tuple[str, ...],
     labels: tuple[str, ...],
     uses: int,
@@ -100,8 +102,16 @@ def invite(
     """Print a token that lets another machine join.
 
     Anyone who has the token can use it, so treat it like a password.
+
+    A temporary machine gets only the files of unfinished runs that it may take, unless you add --grant. With `files`,
+    it also gets logs and the caches and artifacts of other runs, and takes `workflow_run` jobs. With `protected`, it
+    takes protected jobs. With `state`, it reads all named states, and takes jobs that have one. With `secrets`, it
+    decrypts all shared secrets. Without that, it takes no job that reads one, no run with local secrets of an
+    environment, and no job with actions if the shared `action_url` has a login. Machines with 0.7.0 withhold nothing,
+    so while there is one, --temporary requires `--grant all`.
     """
-    request = build_invitation_request(labels, server=server, temporary=temporary) | {"uses": uses, "valid_s": valid}
+    request = build_invitation_request(labels, server=server, temporary=temporary, privileges=privileges)
+    request |= {"uses": uses, "valid_s": valid}
     client = get_client(socket)
     document = client.invite({**request, "roles": roles} if roles else request)
     if as_json:

@@ -11,6 +11,7 @@ import click
 
 from coterie.cli.render.output import print_message
 from coterie_protocols.errors import UserError
+from coterie_protocols.privileges import PRIVILEGES
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
@@ -25,11 +26,31 @@ _SURVIVAL: Final = {
 _THREE_SERVERS: Final = "with three servers as the voters, any one of them can fail"
 
 
-def build_invitation_request(labels: Sequence[str], *, server: bool, temporary: bool) -> dict[str, object]:
+grant_option = click.option(
+    "--grant",
+    "privileges",
+    multiple=True,
+    type=click.Choice((*PRIVILEGES, "all")),
+    help="Give temporary machines all runs' files, protected jobs, shared secrets or named state (repeatable).",
+)
+
+
+def build_invitation_request(
+    labels: Sequence[str], *, server: bool, temporary: bool, privileges: Sequence[str] = ()
+) -> dict[str, object]:
+    if privileges and not temporary:
+        raise UserError("--grant applies only to temporary machines", "add --temporary, or omit --grant")
     if server and temporary:
         raise UserError("a server cannot be temporary", "pass only one of --server and --temporary")
     roles = ("work",) if temporary else ("submit", "work")
-    return {"roles": roles, "labels": labels, "server": server, "temporary": temporary}
+    request: dict[str, object] = {"roles": roles, "labels": labels, "server": server, "temporary": temporary}
+    if privileges:
+        request["privileges"] = expand_privileges(privileges)
+    return request
+
+
+def expand_privileges(privileges: Sequence[str]) -> list[str]:
+    return sorted(PRIVILEGES if "all" in privileges else set(privileges))
 
 
 def offer_servers_as_voters(client: "Client") -> None:

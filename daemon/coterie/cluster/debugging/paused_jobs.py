@@ -24,7 +24,7 @@ from coterie_protocols.clock.ops import RULES_V3, RunId
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import Policy, TaskFacts, find_policy_violation
+from coterie_protocols.policy import LACKS_SANDBOX, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.scheduling.notes import PAUSES_TOPIC
 from coterie_protocols.scheduling.pauses import CLAIM_CHARS, PauseNote, encode_pause, format_pause_key, read_pauses
 
@@ -96,6 +96,8 @@ class PausedJobs:
                 "when the run has finished, start your own: coterie rerun RUN --failed --debug",
             )
         # A shell runs any code, so even an admin must be among the members whose code this machine accepts.
+        if policy.lacks_sandbox and member != self.node.me:
+            raise NotAllowed(f"{machine} {LACKS_SANDBOX}")
         facts = TaskFacts((member,), entry.task.event, frozenset(), is_debug=True)
         if reason := find_policy_violation(Policy(submitters=policy.submitters, shells=policy.shells), facts):
             raise NotAllowed(f"the policy of {machine} does not allow you a shell in this job: {reason}")

@@ -178,6 +178,8 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
             return "is temporary, so it dispatches no list"
         release = name_release(replica.members.get_version(peer))
         return f"runs {release}, but this job needs {name_release(FORMATS_VERSION)}: {UPGRADE_HINT}"
+    if restriction := capacity.get_restriction(peer, facts):
+        return restriction
     reason = capacity.get_policy_rejection(peer, facts)
     reached_limits = capacity.get_reached_limits(peer, run.submission.header.author, DISK)
     return f"policy: {reason}" if reason else format_limits(reached_limits)
@@ -246,11 +248,24 @@ def _explain_job_wait(view: TaskView, replica: ReplicaQueries, run: Run, *, is_r
         reason = f"no machine offers the labels {', '.join(view.spec.requested_labels)}"
         gap = _explain_container_gap(run) if CONTAINERS_LABEL in view.spec.requested_labels else ""
         return f"{reason}, and {gap}" if gap else reason
+    restricted = _describe_restricted(view.spec, replica, run)
     if is_rejected:
-        return f"no machine may run it: see `coterie explain {run.id}`"
+        return f"no machine may run it: {restricted or f'see `coterie explain {run.id}`'}"
     eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]
     reason = _explain_unclaimed(eligible, replica, run, view.spec.id)
-    return reason or _explain_resource_wait(eligible, view.spec, replica)
+    reason = reason or _explain_resource_wait(eligible, view.spec, replica)
+    return f"{reason}; {restricted}" if reason and restricted else reason
+
+
+def _describe_restricted(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> str:
+    """Name an online member that would take a task if it had a sandbox or a privilege, or return an empty string."""
+    capacity = replica.capacity
+    facts = capacity.get_task_facts(run, spec)
+    for peer in replica.members.online:
+        restriction = capacity.get_restriction(peer, facts)
+        if restriction and capacity.get_slots(peer) and capacity.offers(peer, spec.labels):
+            return f"{replica.members.get_name(peer)} {restriction}"
+    return ""
 
 
 def _explain_resource_wait(eligible: Sequence[PeerId], spec: TaskSpec, replica: ReplicaQueries) -> str:

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coterie.cluster.members.views import InviteView
+from coterie.formats.humanize import format_names
 from coterie.node.network.addresses import CIRCUIT, extract_relay_id, is_on_web_port, is_public
 from coterie.node.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339
@@ -25,7 +26,9 @@ from coterie_protocols.membership.invitation import (
     invitation_to_text,
     shorten_invitation,
 )
+from coterie_protocols.privileges import PRIVILEGES, parse_privilege_labels
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.sync.messages import PRIVILEGES_VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,11 +81,19 @@ def make_invitation(
     return InviteView(token, terms.roles, labels, terms.uses, expires_at, token, certificate.is_for_server)
 
 
-def check_temporary_invitation(replica: ReplicaQueries, roles: Iterable[str]) -> None:
-    """Raise UserError unless all members would treat the invited machines as temporary."""
+def check_temporary_invitation(replica: ReplicaQueries, roles: Iterable[str], labels: Iterable[str]) -> None:
+    """Raise UserError unless all members would treat the invited machines as temporary, and withhold what they must."""
     if set(roles) != {"work"}:
         raise UserError("a temporary machine has only the role work", "omit --role and --server")
     replica.members.require_no_hold()  # an outdated member would make it a voter
+    members = replica.members
+    older = [peer for peer in members if members.get_version(peer) < PRIVILEGES_VERSION]
+    names = sorted(members.get_name(peer) for peer in older if not members.has_vanished(peer))
+    if names and parse_privilege_labels(labels) != set(PRIVILEGES):
+        raise UserError(
+            f"machines with release 0.7 give a temporary machine all files, states and secrets: {format_names(names)}",
+            "upgrade them with `coterie peer upgrade HOST...`, or accept that with `--grant all`",
+        )
 
 
 def parse_contact(replica: ReplicaQueries, text: str) -> MemberContact:

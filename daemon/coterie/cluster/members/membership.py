@@ -43,6 +43,7 @@ from coterie_protocols.membership.invitation import (
     derive_invite_key,
     invitation_to_text,
 )
+from coterie_protocols.privileges import format_privilege_labels
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.claims.workers import is_singleton_task
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
@@ -126,7 +127,7 @@ class MembershipService:
         is_awaited = member in self._replica.members.find_invited_servers()
         is_server = is_awaited or record.roles == SERVER_ROLES
         labels = self._replica.members.get_invited_labels(member) + (SERVER_LABEL,) * is_server
-        labels += (TEMPORARY_LABEL,) * record.is_temporary
+        labels += (TEMPORARY_LABEL, *format_privilege_labels(record.privileges)) * record.is_temporary
         invitation = self.invite(tuple(sorted(record.roles - KEYED_ROLES)), labels, 1, REPLACEMENT_VALID_S, member_name)
         removal = await self.remove(member, since, reason or "replaced by another machine")
         roles_to_set = tuple(sorted(record.roles)) if record.roles & KEYED_ROLES and not is_server else ()

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 import structlog
 import trio
 
+from coterie.cluster.secrets.recipients import list_registration_readers
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
 from coterie_protocols.clock.ops import Register
@@ -69,7 +70,7 @@ class SecretResealer:
             workflow = decode_registration_untrusted(file.read())
         if not workflow.secrets or former.isdisjoint(parse_recipients_untrusted(workflow.secrets)):
             return None
-        me, readers = self.node.me, self.node.members.find_with_role("work", "submit")
+        me, readers = self.node.me, list_registration_readers(self.node)
         values = open_sealed_untrusted(workflow.secrets, me, self.key)
         sealed = seal(values, me, readers, secrets.token_bytes(RANDOM_BYTES))
         return replace(op, workflow=self.blobs.put(encode_registration(replace(workflow, secrets=sealed))))

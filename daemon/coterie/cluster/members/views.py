@@ -63,6 +63,10 @@ class MemberView:
     """Its release, such as `0.4`, as far as its protocol version tells."""
     is_voter: bool = False
     is_temporary: bool = False
+    privileges: tuple[str, ...] = ()
+    """What the invitation of a temporary machine grants."""
+    lacks_sandbox: bool = False
+    """Whether it runs only its own jobs, because it has no sandbox and its owner has not accepted that."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,9 @@ from coterie.node.ports.blobs import Blobs
 from coterie.node.ports.network import Network
 from coterie.node.transfer.blob_fetcher import format_removal
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import NotFound, TryLater, UserError
+from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -34,6 +35,9 @@ class MissingBlobErrors:
         `description` names the blob, as in "the log of build". `holders` are the peers that once had it, according to
         the clock.
         """
+        if self.replica.members.lacks_privilege(self.replica.me, "files"):
+            message = f"cannot read {description}: this machine {explain_missing_privilege('files')}"
+            return NotAllowed(message, "run the command on another machine")
         removal = self.blobs.get_removal(blob)
         message = (
             f"no reachable machine has {description}"

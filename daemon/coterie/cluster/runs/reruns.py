@@ -17,6 +17,8 @@ from coterie.cluster.runs.lineage import has_foreign_files, has_same_files
 from coterie.cluster.runs.rerun_approvals import renew_approvers
 from coterie.cluster.runs.rerun_refusals import find_rerun_refusal
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
+from coterie.cluster.secrets.given_values import has_secret_for_workers
+from coterie.cluster.secrets.recipients import list_run_readers
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
 from coterie.cluster.views import RUN_CHARS_SHOWN
@@ -138,7 +140,8 @@ class RerunPlanner:
             rerun=rerun,
         )
         rerun_op = self.submitter.reserve_packed_tree(rerun_op)
-        rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
+        rerun_op = self.submitter.protect_rerun(rerun_op, submission)
+        rerun_op = attach_facts(rerun_op, submission, has_secret_action_url=has_secret_for_workers(self.replica))
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
 
     def _find_template(self, run: Run) -> Run:
@@ -272,7 +275,8 @@ class RerunPlanner:
         ):
             return submission.secrets
         original = self._recover_secrets(submission, author, used, request, is_foreign)
-        return self.values.seal_secrets(used, request.secrets, self.key.peer_id, workers, original)
+        readers = list_run_readers(self.replica, used.select_secrets(original))
+        return self.values.seal_secrets(used, request.secrets, self.key.peer_id, readers, original)
 
     def _is_seal_current(self, sealed: str, author: PeerId, workers: Collection[PeerId]) -> bool:
         """Return whether this machine sealed the secrets, and all current workers are recipients."""

@@ -16,6 +16,8 @@ from coterie.cluster.repository_lookup import find_repository, mark_dependabot_c
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.splitter import Splitter
+from coterie.cluster.secrets.given_values import has_secret_for_workers
+from coterie.cluster.secrets.recipients import list_registration_readers
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
@@ -68,6 +70,7 @@ from coterie_protocols.workflow.planning.static_contexts import (
     merge_git_metadata,
 )
 from coterie_protocols.workflow.planning.task_specs import (
+    WHOLE_RUN,
     build_group,
     build_run_facts,
     build_task_specs,
@@ -75,6 +78,7 @@ from coterie_protocols.workflow.planning.task_specs import (
     limit_run_facts,
 )
 from coterie_protocols.workflow.run_metadata import CallTarget, RunMetadata
+from coterie_protocols.workflow.secrets.secret_jobs import list_secret_jobs
 from coterie_protocols.workflow.secrets.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 from coterie_protocols.workflow.secrets.value_scopes import is_pattern_scope
 
@@ -246,12 +250,13 @@ class Submitter:
     def _list_registration_readers(self, provenance: Provenance | None) -> list[PeerId]:
         """Return the members that may start a registered workflow with its secrets.
 
-        A user who registers a workflow hands it to all members. A watched repository's workflows need no such consent.
+        A user who registers a workflow hands it to all permanent members. A watched repository's workflows need no such
+        consent.
         """
         replica = self._replica
-        members = replica.members.find_with_role("work", "submit")
+        members = list_registration_readers(replica)
         if provenance is None or not provenance.is_fetched:
-            return list(members)
+            return members
         return [peer for peer in members if peer == replica.me or replica.coterie.repositories.is_poller(peer)]
 
     def _read_own_values(self, request: SubmitRequest, used: SecretUsage) -> OwnValues:
@@ -339,7 +344,8 @@ def plan_submission(
         trigger_key=trigger_key,
         artifacts=tuple(_find_artifact(name, cid, blobs) for name, cid in request.artifacts.items()),
     )
-    op = attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
+    op = mark_protected_tasks(op, submission, run_values.rules)
+    op = attach_facts(op, submission, has_secret_action_url=has_secret_for_workers(replica))
     return attach_large_inputs(op, submission, blobs, replica)
 
 
@@ -378,15 +384,23 @@ def list_offered_platforms(replica: ReplicaQueries) -> tuple[str, ...]:
     return tuple(sorted(filter(is_other_platform, labels)))
 
 
-def attach_facts(op: Submit, submission: Submission) -> Submit:
+def attach_facts(op: Submit, submission: Submission, *, has_secret_action_url: bool = False) -> Submit:
     """Attach the facts that policies evaluate.
 
     If the op would exceed its limits, omit the actions from the facts, and then the tags too. Only an op that had no
     facts can remain without them. A rerun must not keep those of its predecessor, which another member may have forged.
     """
-    facts = limit_run_facts(build_run_facts(submission, op.placement))
+    facts = build_run_facts(submission, op.placement)
+    secret_jobs = list_secret_jobs(submission)
+    if has_secret_action_url:  # a machine that cannot read it would take actions of the same names from elsewhere
+        jobs = (facts.actions or {}).items()
+        secret_jobs |= {job for job, used in jobs if not all(action.startswith("coterie/") for action in used)}
+    facts = limit_run_facts(facts)
+    if secret_jobs:
+        facts = replace(facts, secret_jobs=(WHOLE_RUN,) if op.placement == "run" else tuple(sorted(secret_jobs)))
     without_actions = replace(facts, actions=None)
-    candidates = [replace(op, facts=item) for item in (facts, without_actions, replace(without_actions, tags={}))]
+    smallest = replace(without_actions, tags={}, secret_jobs=())
+    candidates = [replace(op, facts=item) for item in (facts, without_actions, smallest)]
     fallback = op if op.facts is None and not facts.pause_s else candidates[-1]
     return next((candidate for candidate in candidates if not find_op_error(candidate)), fallback)
 

@@ -12,18 +12,26 @@ from typing import Final
 import trio
 
 from coterie.cluster.secrets.reader_history import list_recipients
+from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.node.interface import Node
 from coterie_protocols.clock.ops import Role
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.scheduling.notes import SERVERS_SCOPE
+from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.notes import SERVERS_SCOPE, SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.secrets.shared_values import SECRET_RANDOM_BYTES, SharedRecord, seal_secret
 
 SERVERS: Final = "servers"
 WORKERS: Final = "workers"
 _ROLES: Final[Mapping[str, tuple[Role, ...]]] = {SERVERS: ("server",), WORKERS: ("server", "work", "admin")}
 """The roles that make up each audience. The `environment` of a secret's record names its audience."""
+
+
+def has_secret_for_workers(replica: ReplicaQueries) -> bool:
+    """Return whether a shared setting of all machines is a secret. Only `action_url` can be, if it has a login."""
+    records = RecordNotes(replica, SHARED_TOPIC_PREFIX + SERVERS_SCOPE).read_all().values()
+    return any(record.kind == "secret" and record.environment == WORKERS for record in records)
 
 
 class GivenValues(SharedStore):
@@ -39,7 +47,9 @@ class GivenValues(SharedStore):
             raise NotAllowed(f"only an admin can {action}", f"use an admin's machine; {LOST_ADMIN_HINT}")
 
     def list_audience(self, audience: str) -> set[PeerId]:
-        return set(self.node.members.find_with_role(*_ROLES.get(audience, ())))
+        members = self.node.members
+        candidates = members.find_with_role(*_ROLES.get(audience, ()))
+        return {peer for peer in candidates if not members.lacks_privilege(peer, "secrets")}
 
     async def put(self, record: SharedRecord, value: str, readers: Collection[PeerId] = ()) -> None:
         """Add or replace a value. A secret is encrypted for `readers`, by default its audience and this machine."""

@@ -19,12 +19,15 @@ from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotARecipient
 from coterie_protocols.identity import PeerId
+from coterie_protocols.policy import DeniedByPolicy
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.scheduling.authority.approval import split_approvers
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.workflow.authority.environments import accepts_approval
 from coterie_protocols.workflow.authority.job_authority import confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.secrets.secret_jobs import find_reading_jobs
 from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, find_secret_usage
 from coterie_protocols.workflow.secrets.shared_values import SharedRecord
 
@@ -104,9 +107,12 @@ class JobValueResolver:
             if name not in task.approved or not accepts_approval(approvers, approved, submission)
         }
         authority = replace(authority, denied={**unapproved, **authority.denied})
-        for record in wanted:
-            if authority.allows_secrets(record.environment):
-                secrets.setdefault(record.job_environment, {})[record.name] = self._decrypt(record, sealed)
+        allowed = [record for record in wanted if authority.allows_secrets(record.environment)]
+        if self.node.members.lacks_privilege(self.node.me, "secrets"):
+            _require_unread(task, submission, allowed)
+            allowed = []
+        for record in allowed:
+            secrets.setdefault(record.job_environment, {})[record.name] = self._decrypt(record, sealed)
         return replace(submission, environments={**submission.environments, **authority.denied}), secrets
 
     def _get_provenance(self, run: Run) -> Provenance | None:
@@ -138,3 +144,11 @@ class JobValueResolver:
         names += " (other than whoever started the run)" if prevents_self_review else ""
         problem = f"the environment {environment} requires approval from {names}, which this job does not have"
         return f"{problem}; to ask for it, rerun the job or start a new run"
+
+
+def _require_unread(task: StartTask, submission: Submission, records: Collection[SharedRecord]) -> None:
+    """Leave a job to other machines if it reads a secret, which may have been shared only after its submission."""
+    readers = find_reading_jobs(submission, {record.name for record in records})
+    job = task.callers[0].job if task.callers else task.job
+    if job in readers or (readers and task.placement == "run"):
+        raise DeniedByPolicy(f"it {explain_missing_privilege('secrets')}")

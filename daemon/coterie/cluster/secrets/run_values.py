@@ -7,6 +7,7 @@ from typing import Final
 import structlog
 
 from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.secrets.recipients import list_run_readers
 from coterie.cluster.secrets.repository_owners import mark_unconfirmed_owner
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
@@ -85,10 +86,10 @@ def resolve_run_values(
     values = apply_overrides(authority.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
     if authority.is_fetched and authority.gets_credentials:
         _log_unset_secrets(request, used, authority, {record.name for record in shared_secrets}.union(*values.values()))
-    recipients = sorted(replica.members.find_with_role("work"))
+    values = used.select_secrets(values)
     return RunValues(
         used.select_variables(authority.filter_variables(variables)),
-        seal_for_members(used.select_secrets(values), replica.me, recipients),
+        seal_for_members(values, replica.me, list_run_readers(replica, values)),
         rules,
         authority.denied,
         {

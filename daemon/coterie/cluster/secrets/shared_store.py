@@ -122,6 +122,7 @@ class SharedStore:
         workers = (
             peer
             for peer in members.find_with_role("work")
+            if not members.lacks_privilege(peer, "secrets")
             if (may_run_repository(policies[peer], names) if peer in policies else peer in recipients)
         )
         return sorted({*workers, *members.find_with_role("admin")})
@@ -220,7 +221,12 @@ class SharedStore:
                 log.info("re-encrypted a shared secret for its current readers", name=record.name)
 
     def _is_outdated(self, record: SharedRecord) -> bool:
-        return record.kind == "secret" and self.get_recipients(record) != set(self.list_readers(record))
+        """Release 0.7.0 encrypts for every temporary member. A copy without those would only make it write another."""
+        if record.kind != "secret":
+            return False
+        members = self._replica.members
+        excluded = {peer for peer in members if members.lacks_privilege(peer, "secrets")}
+        return self.get_recipients(record) - excluded != set(self.list_readers(record))
 
     def _reseal(self, record: SharedRecord) -> str | None:
         readers, random = self.list_readers(record), secrets.token_bytes(RANDOM_BYTES)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from coterie.cli.cluster.servers import build_invitation_request
+from coterie.cli.cluster.servers import build_invitation_request, expand_privileges
 from coterie.client.calls.client import Client
 from coterie.features.fleet import host_program
 from coterie.features.fleet.cluster import find_contact, find_member, run_first_job, wait_until_online
@@ -28,6 +28,12 @@ class AddOptions:
     is_server: bool
     is_temporary: bool
     is_system: bool
+    privileges: tuple[str, ...] = ()
+
+    def build_invitation_request(self) -> dict[str, object]:
+        return build_invitation_request(
+            self.labels, server=self.is_server, temporary=self.is_temporary, privileges=self.privileges
+        )
 
 
 def prepare(host: Host, options: AddOptions) -> None:
@@ -132,7 +138,7 @@ class Addition:
         self._show("joining")
         if host.facts["status"] is not None:
             host.run_coterie("down", "--socket", host.facts["socket"])
-        request = build_invitation_request(options.labels, server=options.is_server, temporary=options.is_temporary)
+        request = options.build_invitation_request()
         token = client.invite({**request, "valid_s": INVITATION_VALID_S, "contact": contact})["token"]
         replace = () if membership is None else ("--replace",)
         peer: str = json.loads(host.run_coterie("join", "--json", *self._config, *replace, "-", stdin=token))["peer"]
@@ -173,9 +179,11 @@ class Addition:
         if self._options.is_server and "server" not in member["roles"]:
             client.post("/v1/members/roles", {"member": peer, "roles": ["server"]})
         is_different = self._options.is_temporary and not member.get("is_temporary")
+        if self._options.is_temporary and expand_privileges(self._options.privileges) != member.get("privileges", []):
+            is_different = True
         if is_different or not set(map(str.lower, self._options.labels)) <= set(member["labels"]):
             remedy = f"coterie peer remove {peer}, and then add it again"
-            self._report.advice.append(Advice("--label and --temporary apply only to new machines", remedy))
+            self._report.advice.append(Advice("--label, --temporary and --grant apply only to new machines", remedy))
         self._show("running a job")
         proof = run_first_job(client, member)
         name = "" if member["name"] == self._host.destination else f" as {member['name']}"

@@ -16,6 +16,7 @@ from coterie.features.fleet.outdated import find_outdated
 from coterie.formats.generated_steps import CHECK_NAME
 from coterie.formats.humanize import format_names
 from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.policy import LACKS_SANDBOX
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MemberDocument
@@ -80,6 +81,8 @@ def run_first_job(client: Client, member: "MemberDocument") -> str:
         return "is online, but drained until `coterie peer drain --end`"
     if "work" not in member["roles"] or not member["slots"] or member.get("paused"):
         return "is online, but takes no jobs now"
+    if member.get("lacks_sandbox") and member["state"] != "self":
+        return f"is online, but {LACKS_SANDBOX}"
     if outdated := sorted(item["name"] for item in find_outdated(client)):
         return f"is online, but starts no work before the upgrade of {format_names(outdated)}"
     if member["free"] <= 0:

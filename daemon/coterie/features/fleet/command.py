@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from coterie.cli.cluster.servers import grant_option
 from coterie.cli.options import daemon_options, get_client
 
 if TYPE_CHECKING:
@@ -18,6 +19,7 @@ _hosts_argument = click.argument("hosts", metavar="HOST...", nargs=-1, required=
 @click.option("--label", "labels", multiple=True, help="Make the machines offer this runs-on label (repeatable).")
 @click.option("--server", is_flag=True, help="Add servers: machines that stay on, and are trusted with the forge.")
 @click.option("--temporary", is_flag=True, help="Add machines that only work, and are removed once they vanish.")
+@grant_option
 @click.option("--system", is_flag=True, help="Install the system service, with sudo.")
 @_hosts_argument
 def add(
@@ -26,6 +28,7 @@ def add(
     labels: tuple[str, ...],
     server: bool,
     temporary: bool,
+    privileges: tuple[str, ...],
     system: bool,
     hosts: tuple[str, ...],
 ) -> int:
@@ -38,7 +41,7 @@ def add(
     from coterie.features.fleet.adding import AddOptions
     from coterie.features.fleet.session import add_hosts
 
-    options = AddOptions(labels, server, temporary, system)
+    options = AddOptions(labels, server, temporary, system, privileges)
     return add_hosts(_find_daemon(socket), list(dict.fromkeys(hosts)), options, as_json=as_json)
 
 

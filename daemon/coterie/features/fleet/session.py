@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from coterie.cli.cluster.servers import build_invitation_request, offer_servers_as_voters
+from coterie.cli.cluster.servers import offer_servers_as_voters
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client, DaemonNotRunning
 from coterie.features.fleet.adding import Addition, AddOptions, prepare
@@ -87,7 +87,7 @@ def _find_coterie(additions: dict[Host, Addition], progress: Progress) -> Client
 
 def _check_invitation(client: Client, options: AddOptions) -> None:
     """Raise UserError now if the daemon would refuse the invitations. This one's token is discarded."""
-    request = build_invitation_request(options.labels, server=options.is_server, temporary=options.is_temporary)
+    request = options.build_invitation_request()
     client.invite({**request, "valid_s": 1.0, "contact": ""})
 
 

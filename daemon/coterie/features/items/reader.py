@@ -17,10 +17,12 @@ from coterie.features.items.messages import LINK_FAILURES, Page, Read
 from coterie.features.items.service import ItemsService
 from coterie.features.items.versions import get_list_version
 from coterie.lists.records import Record, encode_frame
+from coterie.node.interface import Node
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.job_files import Artifact
-from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
-from coterie_protocols.names import Cid, RunId
+from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
+from coterie_protocols.names import Cid
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -154,7 +156,7 @@ class ResultReader:
             try:
                 return _Cached(await self.journals.read_manifest(run, manifest), float("inf"))
             except TryLater as error:
-                raise _explain_missing(run.id, error) from None
+                raise _explain_missing(self.journals.node, run, error) from None
         warnings: list[str] = []
         journal = await self.journals.restore(run, task, self.journals.open_saves(run, task, Cid("")), warnings.append)
         if warnings:
@@ -175,7 +177,7 @@ class ResultReader:
         try:
             await self.journals.run_blobs.fetch(blob, run.id, list_workers(run))
         except TryLater as error:
-            raise _explain_missing(run.id, error) from None
+            raise _explain_missing(self.journals.node, run, error) from None
 
     async def fetch_part(self, run: Run, task: str, blob: str) -> Path:
         """Return the file of a blob of an ended list. A job must not get any other blob by its CID."""
@@ -202,10 +204,12 @@ def _encode(records: list[Record]) -> bytes:
     return b"".join(record.encode() for record in records)
 
 
-def _explain_missing(run: RunId, error: TryLater) -> TryLater:
+def _explain_missing(node: Node, run: Run, error: TryLater) -> UserError:
+    if node.members.lacks_privilege(node.me, "files") and not node.capacity.file_access.may_read_run(node.me, run):
+        return NotAllowed(f"this machine {explain_missing_privilege('files')}", "run the command on another machine")
     return TryLater(
         f"some of the run's results are unavailable: {error.message}",
-        f"start the machines that have them, or run it again: coterie rerun {run}",
+        f"start the machines that have them, or run it again: coterie rerun {run.id}",
     )
 
 

@@ -69,13 +69,15 @@ class ItemsService:
             await self._handle(self._me, link)
 
     async def _handle(self, member: PeerId, link: Link) -> None:
-        """Any member may read, as it may fetch any blob. The dispatcher checks the claim of a pilot."""
+        """A member may read the results if it may fetch the run's files. The dispatcher checks the claim of a pilot."""
         try:
             with trio.fail_after(OPENING_S_MAX):
                 opening, _ = await link.receive(OPENING_BYTES_MAX)
             if not isinstance(opening, Hello | Read):
                 raise BadMessage(f"a stream cannot begin with {opening.type}")
             dispatcher = await self._find(opening.dispatcher)
+            if not dispatcher.may_serve(member):
+                raise BadMessage("a temporary machine does not get this list")
             if isinstance(opening, Hello):
                 await dispatcher.serve_pilot(member, opening, link)
             else:

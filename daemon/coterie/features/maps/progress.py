@@ -111,7 +111,8 @@ class ProgressBoard:
             self._has_unsent = trio.Event()
             message = _REPORTS.dump_json(list(self._unsent.values()))
             self._unsent.clear()
-            receivers = set(members.online)
+            # A report quotes the items that have failed, and their errors.
+            receivers = {member for member in members.online if not members.lacks_privilege(member, "files")}
             async with trio.open_nursery() as nursery:
                 for member in sorted(receivers - {self._node.me}):
                     nursery.start_soon(self._send, member, message)

@@ -185,6 +185,9 @@ class StateServer:
                 case _Request("list", slots):
                     await self._list(channel, slots)
                 case _Request("fetch", [slot]):
+                    if not self.node.capacity.file_access.may_read_saves(member, slot.series, slot.task):
+                        await channel.send(_ANSWER.dump_json(Answer(problem="a temporary machine does not get it")))
+                        return
                     async with self.store.open(slot) as database:
                         await self._list(channel, [slot])
                         await send_tree(channel, database)

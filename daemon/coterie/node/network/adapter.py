@@ -198,6 +198,7 @@ async def open_network(
     peer_store: PeerStore | None = None,
     blocks: Blocks | None = None,
     awaited: Callable[[], Collection[PeerId]] = tuple,
+    may_read_all: IsMember | None = None,
 ) -> AsyncGenerator[Libp2pNetwork]:
     """Run a network. On exit, flush the queues and close all connections within `close_timeout_s`.
 
@@ -207,6 +208,7 @@ async def open_network(
     `rng` provides the reconnect jitter. `members` returns the peers to search for when too few are connected.
     `peer_store` persists the address book, which is otherwise held in memory only. `blocks` holds the blocks that IPFS
     nodes may fetch. `awaited` returns the members that may know neither our addresses nor our aliases.
+    `may_read_all` says which members may fetch those blocks too. By default, all may.
 
     Raise UserError if a listen address is invalid or in use.
     """
@@ -219,7 +221,9 @@ async def open_network(
             # cancelled.
             nursery: trio.Nursery = await outer.start(_hold_tasks)
             store = NoPeerStore() if peer_store is None else peer_store
-            callbacks = NetworkCallbacks(deliver, serve, is_member, members, store, blocks or NoBlocks(), awaited)
+            callbacks = NetworkCallbacks(
+                deliver, serve, is_member, members, store, blocks or NoBlocks(), awaited, may_read_all or is_member
+            )
             components = Composition(nursery, key, settings, callbacks, rng or random.Random())
             async with run_network(components, listen):
                 yield Libp2pNetwork(components)

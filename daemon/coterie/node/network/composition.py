@@ -82,6 +82,7 @@ class NetworkCallbacks:
     peer_store: PeerStore
     blocks: Blocks
     awaited: Callable[[], Collection[PeerId]]
+    may_read_all: IsMember
 
 
 class Composition:
@@ -172,6 +173,7 @@ class Composition:
             address_book=self.address_book,
             targets=self.targets,
             is_member=self.is_member,
+            may_read_all=self.callbacks.may_read_all,
             members=self.callbacks.members,
             awaited=self.callbacks.awaited,
             pair_alias=partial(derive_pairwise_alias, self._key),

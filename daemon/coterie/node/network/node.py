@@ -39,6 +39,8 @@ class Node:
     neighbors: Neighbors
     addresses: OwnAddresses
     is_member: Callable[[PeerId], bool]
+    may_read_all: Callable[[PeerId], bool]
+    """Returns whether a peer is a member that may fetch any block."""
     members: Callable[[], Collection[PeerId]]
     awaited: Callable[[], Collection[PeerId]]
     """Returns the absent members for which this peer publishes under pairwise rendezvous keys."""

@@ -28,6 +28,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotARecipient, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import DeniedByPolicy
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import RUN_CANCELLED
 from coterie_protocols.scheduling.runs.run import Run
@@ -256,6 +257,8 @@ class RunningTasks:
                 "for a run of the forge, use `gh run download`; a job can read the runs of other repositories only if "
                 "it is trusted and its machine sets artifacts_across_repositories: true",
             )
+        if run.id != task.run and self.replica.members.lacks_privilege(self.replica.me, "files"):
+            raise DeniedByPolicy(f"it {explain_missing_privilege('files')}")
         if run.id != task.run and runs.is_tainted(run):  # the reader may be privileged or may save a cache
             raise UserError(
                 f"run {name} reused the artifacts or outputs of another ref, so other runs cannot read its artifacts",

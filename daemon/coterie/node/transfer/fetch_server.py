@@ -76,7 +76,7 @@ def create_fetch_handler(
 
     @asynccontextmanager
     async def serve(peer: PeerId, data: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
-        del peer  # every member may read, and the network admits only members
+        del peer  # the network admits only members, and `RestrictedFetches` checks the temporary ones
         request = decode_request_untrusted(data)
         match request:
             case BlobRequest():

@@ -55,8 +55,8 @@ NETWORK_PACKAGES: Final = (SLIRP_PROGRAM, "nftables")
 PYTHON_PARTS: Final = ("bin", "include", "lib", "lib64", "pyvenv.cfg")
 """The entries of its prefix that Python needs."""
 _NETWORK_FIELDS: Final = ("slirp_program", "firewall_program", "reachable", "divert_program")
-_PRIVATE_DIRS: Final = frozenset({"/tmp", "/var/tmp"})
-_NEVER_HIDDEN: Final = _PRIVATE_DIRS | {"/"}  # may contain a socket; jobs get a private /tmp anyway
+PRIVATE_DIRS: Final = frozenset({"/tmp", "/var/tmp"})
+_NEVER_HIDDEN: Final = PRIVATE_DIRS | {"/"}  # may contain a socket; jobs get a private /tmp anyway
 _HIDDEN_DIRS: Final = ("/home", "/root", "/run")
 _SYSTEM_DIRS: Final = ("/usr", "/etc", "/var", "/opt", "/srv", "/bin", "/sbin", "/lib", "/lib32", "/lib64")
 """The directories that packages are installed into."""
@@ -245,6 +245,11 @@ class Isolation:
         return level + "".join(f"; {better} is not available: {reason}" for better, reason in self.rejected.items())
 
     @property
+    def is_unwanted_host(self) -> bool:
+        """Whether jobs have no sandbox although the owner has not chosen that."""
+        return self.requested == "auto" and self.level == "host"
+
+    @property
     def problem(self) -> str:
         """A warning for the machine's owner. Empty if jobs are sandboxed or the level was chosen explicitly."""
         reasons = "; ".join(f"{level}: {reason}" for level, reason in self.rejected.items())
@@ -253,7 +258,7 @@ class Isolation:
                 "this machine accepts no jobs: `isolation: walled` requires a sandbox, but none is available "
                 f"({reasons})"
             )
-        if self.requested == "auto" and self.level == "host":
+        if self.is_unwanted_host:
             return f"jobs are not isolated and have all the permissions of the daemon's user ({reasons})"
         return ""
 
@@ -374,7 +379,7 @@ def build_confinement(
         *list_runtime_paths(),
         os.path.dirname(os.path.realpath("/etc/resolv.conf")),
     )
-    covered = hidden | _PRIVATE_DIRS
+    covered = hidden | PRIVATE_DIRS
     shown = {path for path in map(os.path.realpath, needed) if is_below(path, covered) and path not in covered}
     shown |= {path for path in _find_linked_programs(search_path) if not is_below(path, hidden | shown)}
     overlay_dirs = {path for path in map(os.path.realpath, toolchains) if os.stat(path).st_uid == os.geteuid()}
@@ -446,7 +451,7 @@ def _find_linked_programs(search_path: str) -> Iterator[str]:
                 if "tmp/" not in (path := os.path.join(directory, os.readlink(link))):
                     continue  # /usr/bin has hundreds of links
                 path = os.path.normpath(path)
-                is_program = is_below(path, _PRIVATE_DIRS) and os.path.isfile(path) and os.stat(path).st_mode & 0o111
+                is_program = is_below(path, PRIVATE_DIRS) and os.path.isfile(path) and os.stat(path).st_mode & 0o111
                 if is_program and os.path.realpath(path) == path:
                     yield path
 

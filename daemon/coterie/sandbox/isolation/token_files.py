@@ -13,6 +13,7 @@ from itertools import groupby
 from typing import Final
 
 from coterie.sandbox.isolation.conda_logins import CACHED_FILES_MAX, list_conda_files_with_logins
+from coterie.sandbox.isolation.hidden_entries import find_hidden_entries
 from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
 from coterie.sandbox.isolation.toolchains import find_package_dir, find_toolchains, list_extra_dirs
 from coterie.sandbox.processes.masking import PROGRAM_DIRS
@@ -94,6 +95,7 @@ def find_token_files(settings: IsolationSettings, confinement: Confinement, sear
     many records for that, so listing their directory is enough.
     """
     found = {file for path in _find_installations(settings, search_path) for file in _list_token_files(path, _FILES)}
+    found.update(find_hidden_entries(search_path, confinement))
     if confinement.is_strict:
         # The job sees the skeleton's copies of the system's settings, which can be older than the machine's.
         for top in {"", confinement.skeleton_dir}:

@@ -112,9 +112,14 @@ class Masks:
 
     def __init__(self, paths: list[str], scratch_dir: str, account: str) -> None:
         self._files: dict[str, Callable[[bytes], bytes] | None] = {
-            path: remove_logins if is_conda_record(path) else None for path in paths if not os.path.isdir(path)
+            path: remove_logins if is_conda_record(path) else None
+            for path in paths
+            if not os.path.isdir(path) or _is_hidden_subdirectory(path)
         }
-        """Each file, with the function that rewrites it unless it is to be hidden."""
+        """Each file, with the function that rewrites it unless it is to be hidden.
+
+        Hidden subdirectories are covered with the files, after the shown directories that contain them are mounted.
+        """
         if account:
             self._files[os.path.realpath(_PASSWD_FILE)] = lambda content: set_account(content, os.fsencode(account))
             self._files[os.path.realpath(_GROUP_FILE)] = lambda content: add_hosted_groups(
@@ -159,11 +164,20 @@ class Masks:
             content, rewrite = b"", self._files[path]
             if rewrite and (current := _read_file(path)) is not None and (content := rewrite(current)) == current:
                 continue  # already rewritten in an overlay
-            _create_file(replacement := f"{_STAGING_DIR}/file-{number}", content)
+            replacement = f"{_STAGING_DIR}/file-{number}"
+            if os.path.isdir(path):
+                os.mkdir(replacement)
+            else:
+                _create_file(replacement, content)
             attach_tree(tree := clone_tree(replacement), path)
             os.close(tree)
         detach_mount(_STAGING_DIR)
         os.rmdir(_STAGING_DIR)
+
+
+def _is_hidden_subdirectory(path: str) -> bool:
+    parent, name = os.path.split(path)
+    return name.startswith(".") and parent not in _FILTERED_DIRS
 
 
 def set_account(passwd: bytes, account: bytes) -> bytes:

@@ -11,6 +11,7 @@ from coterie_protocols.resources import MachineStatus, Resources
 from coterie_protocols.scheduling.blob_replication import rank_source_fetchers
 from coterie_protocols.scheduling.claims.open_tasks import TaskKey
 from coterie_protocols.scheduling.claims.workers import Tags
+from coterie_protocols.scheduling.file_access import FileAccess
 from coterie_protocols.scheduling.fitness import Fitness
 from coterie_protocols.scheduling.lists.jobs import JobKind
 from coterie_protocols.scheduling.runs.run import Run
@@ -29,6 +30,10 @@ class CapacityQueries:
     @property
     def fitness(self) -> Fitness:
         return Fitness(self._scheduler.candidates)
+
+    @property
+    def file_access(self) -> FileAccess:
+        return FileAccess(self._scheduler.candidates)
 
     def get_labels(self, peer: PeerId) -> frozenset[str]:
         """Return the labels of a member in lower case."""
@@ -127,6 +132,10 @@ class CapacityQueries:
     def get_policy_rejection(self, peer: PeerId, facts: TaskFacts | None) -> str:
         """Return why a member's policy rejects a task, or "" if the policy accepts the task."""
         return self._scheduler.candidates.get_policy_rejection(peer, facts)
+
+    def get_restriction(self, peer: PeerId, facts: TaskFacts | None) -> str:
+        """Return the part of `get_policy_rejection` that the owner has not chosen, as a phrase without a subject."""
+        return self._scheduler.candidates.get_restriction(peer, facts)
 
     def get_reached_limits(self, peer: PeerId, submitter: PeerId, *limits: str) -> tuple[MemberUsage, ...]:
         """Return the limits, out of `limits`, that a submitter has reached on a member's machine."""

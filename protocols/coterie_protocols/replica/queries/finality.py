@@ -7,6 +7,7 @@ from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, VOTERS_MAX
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.consensus.sequence import Epoch
 from coterie_protocols.identity import PeerId
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.replica.finality.finalizer import Finalizer
 from coterie_protocols.results import QUORUM_WAIT
 from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON
@@ -81,6 +82,10 @@ class FinalityQueries:
             return f"{QUORUM_WAIT}{outlook}; unreachable voters: {', '.join(map(self._scheduler.get_name, missing))}"
         if view.ready:
             return ""
+        holder = view.state.claim and view.state.claim.author
+        if holder and authority.lacks_privilege(holder, "protected"):
+            name = self._scheduler.get_name(holder)
+            return f"{name} has claimed it, but {explain_missing_privilege('protected')}; upgrade or remove it"
         return "waiting for the voters to confirm that no other protected job of its group or environment is running"
 
     def is_protected(self, run: Run, task: str) -> bool:

@@ -10,6 +10,7 @@ from coterie_protocols.membership.authority import FormerMember
 from coterie_protocols.membership.entries import Member
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Liveness, Presence
+from coterie_protocols.privileges import Privilege
 from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.scheduling.authority.vouching import may_vouch, require_voucher
 from coterie_protocols.scheduling.named_state.addresses import may_write_state
@@ -88,6 +89,10 @@ class MemberQueries(Mapping[PeerId, Member]):
 
     def is_temporary(self, peer: PeerId) -> bool:
         return self._state.authority.is_temporary(peer)
+
+    def lacks_privilege(self, peer: PeerId, privilege: Privilege) -> bool:
+        """Return whether a peer is a temporary member whose invitation does not grant a privilege."""
+        return self._state.authority.lacks_privilege(peer, privilege)
 
     def has_vanished(self, peer: PeerId) -> bool:
         """Return whether a peer is a temporary member that is offline, which is no reason to wait or to warn."""

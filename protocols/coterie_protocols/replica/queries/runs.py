@@ -22,6 +22,7 @@ from coterie_protocols.scheduling.authority.approval import (
     get_pending_approvals,
 )
 from coterie_protocols.scheduling.authority.vouching import get_vouched_person
+from coterie_protocols.scheduling.claims.task_facts import has_required_privileges
 from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.finality.proposals import iterate_newer_grants
 from coterie_protocols.scheduling.lists.jobs import is_spare
@@ -230,7 +231,8 @@ class RunQueries:
         for spec in run.specs.values() if member in self._state.members else ():
             state = self.get_task_state(run, spec.id)
             if state.phase == "claimed" and state.claim and (state.claim.cid, state.claim.author) == (claim, member):
-                return None if spec.deferred else state.claim
+                is_allowed = has_required_privileges(member, run, spec, self._state.authority)
+                return state.claim if is_allowed and not spec.deferred else None
         return None
 
     def list_valid_claims(self, run: Run, task: str) -> list[ClaimRecord]:

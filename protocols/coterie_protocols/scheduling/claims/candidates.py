@@ -11,8 +11,9 @@ from coterie_protocols.names import (
     FORMATS_LABEL,
     IMPLICIT_LABELS,
 )
-from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
+from coterie_protocols.policy import ALLOW_ALL, LACKS_SANDBOX, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.resources import (
     HEAVY_LOAD_PERCENT,
     NO_RESOURCES,
@@ -41,6 +42,7 @@ from coterie_protocols.scheduling.claims.workers import (
 )
 from coterie_protocols.scheduling.claims.x64_labels import X64Labels
 from coterie_protocols.scheduling.lists.jobs import JobKind, is_dispatcher, is_pilot
+from coterie_protocols.scheduling.repositories import INDEX_TOPIC
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
@@ -331,12 +333,28 @@ class Candidates:
         if run.submission is None or is_singleton_task(run.submission.op):
             return None
         facts = collect_task_facts(run.submission.op, self.state.get_owners(run), task)
+        if run.origin is not None and run.origin.claims_fetched:
+            facts = replace(facts, added_by=self.state.list_note_authors(INDEX_TOPIC, run.origin.repository_id))
         return facts if get_worker_tags(run.submission.op) is None else replace(facts, for_worker=True)
 
     def get_policy_rejection(self, peer: PeerId, facts: TaskFacts | None) -> str:
-        """Return why a peer's policy rejects a task, or "" if it accepts the task or there are no facts to check."""
+        """Return why a peer's restrictions or policy reject a task, or "" if they do not or there are no facts."""
+        if restriction := self.get_restriction(peer, facts):
+            return f"it {restriction}"
         policy = self.get_policy(peer)
         return "" if facts is None or policy == ALLOW_ALL else find_policy_violation(policy, facts)
+
+    def get_restriction(self, peer: PeerId, facts: TaskFacts | None) -> str:
+        """Return what keeps a task from a peer whatever its owner's policy is, as a phrase without a subject, or ""."""
+        if facts is None:
+            return ""
+        for privilege in facts.privileges:
+            if self.state.authority.lacks_privilege(peer, privilege):
+                return explain_missing_privilege(privilege)
+        # A worker is a program of the machine's owner, and never has a sandbox.
+        if self.get_policy(peer).lacks_sandbox and not facts.for_worker and not facts.belongs_to(peer):
+            return LACKS_SANDBOX
+        return ""
 
     def get_quota_owner(self, run: Run) -> PeerId:
         """Return the member whose quota on this machine a run counts against, normally the run's submitter.

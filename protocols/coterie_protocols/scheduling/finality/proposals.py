@@ -109,6 +109,8 @@ class Proposals:
         is_holder_offline = claim.author != scheduler.me and not scheduler.presence.is_alive(claim.author)
         if scheduler.confirmations.is_unconfirmed(run):
             return None
+        if authority.lacks_privilege(claim.author, "protected"):
+            return None
         if view.status is not None or is_holder_offline or (lease is not None and lease.expired):
             return None
         if scheduler.claimer.results.get((run.id, task)) is not None or not run.has_settled_needs(task, authority):

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from coterie.cluster.runs.missing_blobs import FileGone
+from coterie.features.relay.grant import RelayError
 from coterie.features.relay.records.call import PAGE_SIZE_MAX, RecordCall
 from coterie.features.relay.records.history import History
 from coterie.features.relay.records.runs import RunRecords
@@ -33,6 +34,7 @@ class Case:
         self.observer = Observer(self.pen.coterie)
         self.host = Mock()
         self.host.node.runs = RunQueries(self.observer.state, Mock())
+        self.host.node.members.lacks_privilege.return_value = False
         self.host.blob_fetcher.has_expired = AsyncMock(return_value=False)
         self.records = RunRecords(AllRuns(self.host))
         self.call = RecordCall(Mock(query={}, headers={}, path="/"), "/", "", Mock(), Mock(), Mock(), Mock())
@@ -110,3 +112,13 @@ async def test_an_expired_artifact_looks_as_it_does_on_github() -> None:
     response = await case.records.download_artifact(case.call, str(artifact["id"]))
     assert response.status == 410
     assert json.loads(response.body)["message"].startswith("Artifact has expired")
+
+
+async def test_a_job_on_a_temporary_machine_gets_no_artifact_of_another_run() -> None:
+    case = Case()
+    Job(case, "tally").upload(10_000).end(20_000)
+    case.host.node.members.lacks_privilege.return_value = True
+    [artifact] = await case.list_artifacts()
+    with pytest.raises(RelayError, match="--grant files"):
+        await case.records.download_artifact(case.call, str(artifact["id"]))
+    case.host.daemon.open_artifact.assert_not_called()

@@ -93,6 +93,15 @@ async def test_download_fails_if_a_block_is_missing() -> None:
             await download(b, a.peer, compute_file_cid(large))
 
 
+async def test_a_member_that_may_not_read_every_file_gets_no_blocks() -> None:
+    blocks = MemoryBlocks(b"private")
+    async with open_libp2p_node(1, blocks=blocks, may_read_all=lambda _: False) as a, open_libp2p_node(2) as b:
+        await connect(a, b)
+        with pytest.raises(Unreachable, match="does not have the file"):
+            await download(b, a.peer, compute_file_cid(b"private"))
+        assert not blocks.read_count
+
+
 @pytest.mark.parametrize(("readers", "may"), [((), False), (("12D3KooWother",), False), ((ANYONE,), True)])
 async def test_unauthorized_peer_cannot_distinguish_private_from_missing_blobs(
     readers: tuple[str, ...], may: bool

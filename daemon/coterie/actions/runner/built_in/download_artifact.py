@@ -19,6 +19,7 @@ from coterie.actions.runner.output.matcher_file import estimate_expanded_chars
 from coterie.formats.artifact_file import check_artifact_name, compute_artifact_id
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
+from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.results import ARTIFACT_UNAVAILABLE
 from coterie_protocols.workflow.authority.token_permissions import WRITE_ALL, has_permission, resolve_permissions
 
@@ -98,6 +99,8 @@ def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
         _require_permission(call)
     try:
         available = call.store.list_artifacts() if is_current_run else call.store.list_run_artifacts(run)
+    except DeniedByPolicy:
+        raise  # another machine can run the job
     except UserError as error:
         raise ActionFailed(f"Unable to download artifact(s): {error.message}; {error.hint}") from None
     if not available and not is_current_run:

@@ -220,6 +220,7 @@ class JobContainers:
         for tool in self._setup.tools:
             target = tool.resolve()
             files = (file for file in map(Path, self._setup.token_files) if file.is_relative_to(target))
+            files = (file for file in files if not file.is_dir())  # a device cannot be mounted on a directory
             volumes += (f"{tool}:{tool}:ro", *(f"{os.devnull}:{tool / file.relative_to(target)}:ro" for file in files))
         return volumes
 

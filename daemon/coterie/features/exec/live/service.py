@@ -67,7 +67,7 @@ _NOTHING: Final = LiveOutputView("", "")
 
 
 class LiveOutputService:
-    """Every member may read the output, as it may fetch the artifact that will contain it.
+    """Every member with the privilege `files` may read the output, as it may fetch the artifact that will contain it.
 
     If the command's secrets are checked, only its submitter may, because the output can turn out to contain one.
     """
@@ -127,6 +127,8 @@ class LiveOutputService:
         return Piece(_TRY_NUMBER.unpack_from(answer)[0], answer[_TRY_NUMBER.size :])
 
     async def handle_stream(self, member: PeerId, stream: trio.abc.HalfCloseableStream) -> None:
+        if self._node.members.lacks_privilege(member, "files"):
+            return
         try:
             with trio.fail_after(EXCHANGE_S_MAX):
                 piece = await self._read_here(member, _REQUEST.validate_json(await receive_message(stream)))

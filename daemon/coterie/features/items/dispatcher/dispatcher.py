@@ -134,6 +134,10 @@ class Dispatcher:
 
     # -- pilots -------------------------------------------------------------------------------------------------------
 
+    def may_serve(self, member: PeerId) -> bool:
+        access = self._node.capacity.file_access
+        return member == self._node.me or access.may_read_run(member, self._crew.run)
+
     async def serve_pilot(self, member: PeerId, hello: Hello, link: Link) -> None:
         """Raise LINK_FAILURES, also in a group."""
         with trio.fail_after(CLAIM_WAIT_S_MAX), self._node.changes.watch() as changes:

@@ -21,6 +21,7 @@ from coterie.features.relay.upstream import read_json
 from coterie.formats.artifact_file import compute_artifact_id
 from coterie.system.wall_clock import format_forge_time, unix_ms
 from coterie_protocols.clock.ops import Artifact
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.runs.run import Run, Upload
 from coterie_protocols.workflow.authority.token_permissions import has_permission
@@ -109,6 +110,9 @@ class RunRecords:
             for upload in self._list_uploads(run):
                 if compute_artifact_id(upload.artifact) != int(number):
                     continue
+                node = self.history.host.node
+                if run.id != call.job.run.id and node.members.lacks_privilege(call.job.member, "files"):
+                    raise RelayError(f"the job's machine {explain_missing_privilege('files')}")
                 download = self.history.host.daemon.open_artifact(run.id, upload.artifact.name)
                 try:
                     chunks = await call.upstream.resources.enter_async_context(download)

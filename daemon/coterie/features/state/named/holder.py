@@ -19,8 +19,10 @@ from coterie.features.state.named.record import Revision, Version
 from coterie.features.state.named.register import Register
 from coterie.features.state.named.store import WITNESSED, Entry, NamedStore
 from coterie.features.state.transfer import CHANNEL_FAILURES, Channel, TreeReceiver, send_tree
-from coterie_protocols.errors import BadMessage, UserError
+from coterie.node.interface import Node
+from coterie_protocols.errors import BadMessage, NotAllowed, UserError
 from coterie_protocols.names import PeerId
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.scheduling.named_state.addresses import Address
 
 NAMED_STATE_SERVICE: Final = "named-state"
@@ -64,6 +66,12 @@ class _Testimony:
     version: Version | None = None
     is_fenced: bool = False
     lock: trio.Lock = field(default_factory=trio.Lock)
+
+
+def require_state_privilege(node: Node, member: PeerId) -> None:
+    """Raise NotAllowed for a temporary member whose invitation does not grant named state."""
+    if node.members.lacks_privilege(member, "state"):
+        raise NotAllowed(f"{node.members.get_name(member)} {explain_missing_privilege('state')}")
 
 
 class Holder:
@@ -122,6 +130,7 @@ class Holder:
             log.info("a request for a named state failed", peer=member, reason=str(error))
 
     async def _execute(self, channel: Channel, member: PeerId, request: Request) -> None:
+        require_state_privilege(self._node, member)
         match request:
             case Request("list", verified_within_s=float() as age_s):
                 verify = partial(self._describe_verified, request, trio.current_time() - age_s)

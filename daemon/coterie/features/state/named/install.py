@@ -18,6 +18,8 @@ from coterie.features.state.named.store import NamedStore
 from coterie.features.state.named.upkeep import NamedUpkeep
 from coterie.features.state.saves import hash_json
 from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.policy import DeniedByPolicy
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 
 SUBJECT_CHARS_MAX: Final = 256
@@ -42,6 +44,8 @@ def build_named_keeper(client: NamedClient, name: str, call: ActionCall, attempt
     node = client.node
     if not get_planned_authority(call.submission).is_trusted:
         return Reader(client, name, (), "it runs code from a fork or from Dependabot")
+    if node.members.lacks_privilege(node.me, "state"):  # the plan shows no name that a step computes
+        raise DeniedByPolicy(f"it {explain_missing_privilege('state')}")
     run = node.runs.get(attempt.run)
     if run is None:
         raise TryLater("the run is no longer valid")

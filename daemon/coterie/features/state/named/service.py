@@ -11,6 +11,7 @@ import trio
 from coterie.cluster.named_state_views import NamedStateView, StateVersionView
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.named.client import NamedClient
+from coterie.features.state.named.holder import require_state_privilege
 from coterie.features.state.named.keeper import ask_voters, read_settled
 from coterie.features.state.named.lineage import Lineage
 from coterie.features.state.named.record import Record, Revision, Version
@@ -146,6 +147,7 @@ class NamedService:
     @asynccontextmanager
     async def open_version(self, address: Address, number: int | None) -> AsyncGenerator[tuple[StateDatabase, Version]]:
         """Yield a complete version, by default the newest. Only that needs a quorum."""
+        require_state_privilege(self._node, self._node.me)
         if number is None and (obstacle := self._register.find_obstacle()):
             raise Unavailable(f"the newest version is not known: {obstacle}", f"name one with --version; {_LIST_HINT}")
         survey = await self._client.survey(self._register.read(address))

@@ -78,7 +78,7 @@ class Bitswap:
             yield download
 
     def _may_read(self, peer: PeerId) -> bool:
-        return self._node.is_member(peer) or ANYONE in self._readers or peer in self._readers
+        return self._node.may_read_all(peer) or ANYONE in self._readers or peer in self._readers
 
     async def _handle_stream(self, link: Link, stream: "INetStream") -> None:
         """Read an inbound stream until it ends."""

@@ -6,6 +6,7 @@ from pathlib import Path
 from coterie.node.ports.blobs import Attachment
 from coterie.node.store.blobs.blob_database import BlobDatabase
 from coterie_protocols.encoding import Cid
+from coterie_protocols.names import RunId
 
 
 class AttachmentStore:
@@ -18,6 +19,10 @@ class AttachmentStore:
         return [
             Attachment(*row) for row in self._database.fetch_all("SELECT blob, series, attached_ms FROM attachment")
         ]
+
+    def list_series(self, blob: Cid) -> list[RunId]:
+        rows = self._database.fetch_all("SELECT series FROM attachment WHERE blob = ?", (blob,))
+        return [series for (series,) in rows]
 
     def add(self, attachments: Iterable[Attachment]) -> set[Cid]:
         """Record attachments durably, and return the blobs that have gained one. Store the blobs first."""
