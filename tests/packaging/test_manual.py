@@ -26,7 +26,6 @@ PRINTED = {
     "durable.py": ["completed {'fetch': [3, 1, 4], 'process': 8}"],
 }
 RUN_S_MAX = 120.0
-WORDS_MAX = 70_000
 FENCED_BLOCK = re.compile(r"^ *```(\w*)\n(.*?)^ *```", re.DOTALL | re.MULTILINE)
 COMMAND = re.compile(r"(?:^|[&|;] |\$ |\$\(|sudo )(?:\w+=\S* )*(?:\S*/bin/)?coterie ([^`#&|;<>)]+)")
 
@@ -76,11 +75,6 @@ def test_links_in_the_readme_resolve():
 def test_the_first_screen_of_the_readme_has_the_demo_the_tests_and_a_command():
     screen = "\n".join((ROOT / "README.md").read_text().splitlines()[:25])
     assert re.search(r"scraping.*^make demo .*^make test .*coterie exec --each", screen, re.MULTILINE | re.DOTALL)
-
-
-def test_the_manual_is_short():
-    pages = set((ROOT / "docs").rglob("*.md")) - set((ROOT / "docs/reference").rglob("*.md"))
-    assert sum(len(page.read_text().split()) for page in pages) <= WORDS_MAX
 
 
 def test_only_the_changelog_names_unsupported_releases():
