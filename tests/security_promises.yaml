@@ -827,6 +827,18 @@
 - subject: GitHub and other forges
   promises:
     - promise: >-
+        A newly added repository deploys only under the forge's reviewers and branch rules, or under rules that an admin
+        has set, and runs no workflow that is disabled there unless it is named.
+      tests:
+        - test_a_deployment_needs_the_forges_approval_and_branches
+        - test_deployments_wait_while_the_rules_are_unreadable
+        - test_a_deployment_waits_until_its_environment_is_released
+        - test_a_disabled_workflow_runs_only_if_it_is_named
+    - promise: >-
+        A job that names a secret does not start if a job that it needs was skipped for its platform.
+      tests:
+        - test_a_job_with_a_secret_does_not_follow_a_skipped_platform
+    - promise: >-
         A workflow tag is not enough to run code. Workflows from GitHub start only if the policy's `allow` key lists
         their repository and ref.
       tests:

@@ -47,6 +47,7 @@ class GitHub:
     shares_private_actions = True
     has_actions_settings = True  # a repository's environments, default permissions and switch for Actions
     has_workflow_states = True
+    paginates_workflows = True
     lists_runs_by_workflow = True
     filters_runs_by_actor_and_date = True
     runs_overdue_schedules = False
@@ -128,6 +129,7 @@ class Gitea:
     shares_private_actions = False
     has_actions_settings = False
     has_workflow_states = True
+    paginates_workflows = False
     lists_runs_by_workflow = False
     filters_runs_by_actor_and_date = False  # it ignores the date, and fails for an actor without an account
     runs_overdue_schedules = True  # the next time of a disabled workflow stands still

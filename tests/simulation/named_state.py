@@ -10,6 +10,7 @@ from pathlib import Path
 
 import trio
 
+from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.features.state.blocks import Block, TreeBuilder, iter_items_untrusted
 from coterie.features.state.named.client import NamedClient
@@ -89,8 +90,14 @@ class NamedTeam:
             access = client.node.runs.get_state_access(run, ADDRESS.name)
             writer = Writer(task.run, task.claim, client.node.me, "job")
             lineage = Lineage(client.register, access.address, self.default_branch)
-            keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace())
-            await self._take_turn(keeper, task.claim)
+            project_id = run.submission.op.inputs.get("project", "")
+            keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace(), project_id)
+            try:
+                await self._take_turn(keeper, task.claim)
+            except ActionFailed as error:
+                self.messages.append(str(error))
+                attempt.finished = True
+                return TaskResult("failure")
         attempt.finished = True
         return TaskResult(self.status)
 
@@ -143,11 +150,14 @@ class NamedTeam:
     def get_service(self, name: str = "founder") -> NamedService:
         return NamedService(self.clients[name])
 
-    async def submit(self, name: str = "founder", on: str = "", state: str = ADDRESS.name, **fields) -> str:
+    async def submit(
+        self, name: str = "founder", on: str = "", state: str = ADDRESS.name, project: str = "", **fields
+    ) -> str:
         await self.swarm.until(5)
         labels = (STATE_LABEL, self.swarm.machines[on].peer_id.lower()) if on else (STATE_LABEL,)
         tasks = (TaskSpec("job", "job", (), labels, state=state),)
-        op = Submit("a.yml", "push", self.swarm.blob(name), None, {}, 3.0, "job", "normal", 0, tasks, **fields)
+        inputs = {"project": project} if project else {}
+        op = Submit("a.yml", "push", self.swarm.blob(name), None, inputs, 3.0, "job", "normal", 0, tasks, **fields)
         return await self.get_node(name).submit(op)
 
     async def finish(self, run_id: str, name: str = "founder") -> str:

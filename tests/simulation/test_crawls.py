@@ -142,3 +142,23 @@ def test_the_limit_of_items_holds_across_a_failover(tmp_path):
     world.run(scene)
     assert len(world.results) == 30
     assert world.status == "failure"
+
+
+@pytest.mark.parametrize("may_add_private", [False, True])
+def test_no_dispatcher_adds_a_private_url_unless_the_list_has_one(tmp_path, may_add_private):
+    plan = Plan(total=1, host_rate=1.0, can_add=True, items_max=1000, may_add_private=may_add_private)
+    world = ItemSwarm(tmp_path, plan, seed=0)
+    world.items = [name_page(0)]
+
+    def behave(item, number, machine):
+        page = int(item.rpartition("/")[2])
+        links = name_page(min(page + 1, PAGES // 2)), f"http://10.0.0.1/{page}"
+        return Behavior(2, adds=links)
+
+    world.behave = behave
+    world.run(lambda: strike_in_turn(world, Random(0), lambda machine: Crash(machine, 0, 20)))
+    assert world.status == "success"
+    assert len(world.list_dispatchers()) > 1
+    assert ("10.0.0.1" in list_starts(world)) == may_add_private
+    assert any("private host: http://10.0.0.1/0 " in notice for notice in world.notices) != may_add_private
+    assert len(world.results) == (PAGES // 2 + 1) * (1 + may_add_private)

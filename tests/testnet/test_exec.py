@@ -170,8 +170,9 @@ def test_a_schedules_name_never_gives_the_output_of_another_command(cluster, use
     user.run("--cron", "0 3 1 1 *", *options, "echo scheduled | tee data/file")
     assert user.daemon.run_command("trigger", "workflow_dispatch", "-w", "nightly").code == 0
     assert "The state nightly is new" in user.read("nightly", "--follow")[1]
-    assert "State nightly restored" in User(cluster.daemons[1], tmp_path / "bob").run(*options, "echo unrelated")[1]
-    user.run(*options, "echo unrelated")
+    bob = User(cluster.daemons[1], tmp_path / "bob")
+    assert "State nightly restored" in bob.run("--take-over", *options, "echo unrelated")[1]
+    user.run("--take-over", *options, "echo unrelated")
     assert user.read("nightly")[0] == b"scheduled\n"
     assert user.run("--resume", "nightly")[0] == b"scheduled\n"
     user.run("--cron", "0 3 1 1 *", *options, "echo changed")

@@ -232,3 +232,17 @@ def check_politeness(log) -> None:
     for request in refused:
         assert max(other.time_s for other in log if other.url == request.url) >= request.time_s + RETRY_AFTER_S
     assert sum(request.status == 404 for request in log) <= 2
+
+
+def test_an_added_private_url_runs_only_if_the_whole_list_has_one(user) -> None:
+    """The items only print their argument."""
+    script = 'echo "$1"; case "$1" in */index) echo http://10.0.0.1/added >>"$COTERIE_ADD";; esac'
+    command = ("--each", "list", "--done", "list.done", "sh", "-c", script, "sh")
+    user.write("list", "https://example.org/index\n")
+    stdout, messages = user.run(*command)
+    assert stdout == b"https://example.org/index\n"
+    assert "dropped an added item with a private host: http://10.0.0.1/added" in messages
+    user.write("list", "http://localhost/page\n")
+    user.run(*command)
+    user.write("list", "http://localhost/page\nhttps://example.org/new/index\n")
+    assert user.run(*command)[0] == b"https://example.org/new/index\nhttp://10.0.0.1/added\n"

@@ -44,7 +44,6 @@ from coterie.cluster.runs.splitter import Splitter
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.job_values import JobValueResolver
-from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.shared_blobs import SharedBlobs
@@ -150,7 +149,7 @@ def build_services(
     audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
     paused_jobs = PausedJobs(node, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
     job_values, overview = JobValueResolver(shared_store, node), OverviewService(daemon)
-    sharing = SharedValueService(node, shared_store, daemon.values, unix_ms, repositories.watcher.get_bound_names)
+    sharing = repositories.values
     FeatureHost(
         extensions=extensions,
         settings=settings,

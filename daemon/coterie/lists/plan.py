@@ -58,6 +58,8 @@ class Plan:
     """Takes the place of `failures_max`, because the number of items can grow."""
     host_rate: float = 0.0
     can_add: bool = False
+    may_add_private: bool = True
+    """Whether an added item may have a private host. Only the submitter knows the items that a record has removed."""
     items_max: int = 0
     """How many items an attempt of the run may start, or 0."""
     has_keys: bool = False

@@ -18,6 +18,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.presence.router import Router
 from coterie_protocols.scheduling.authority.approval import must_evaluate_condition
+from coterie_protocols.scheduling.authority.environment_holds import explain_hold
 from coterie_protocols.scheduling.claims.candidates import Candidates
 from coterie_protocols.scheduling.claims.claim_acks import ClaimAcknowledger
 from coterie_protocols.scheduling.claims.claimer import Claimer
@@ -71,6 +72,8 @@ class Scheduler:
     """The claims whose tasks were running when the previous daemon was killed, and that have not been reported yet."""
     _waiting_writers: dict[TaskKey, str] = field(default_factory=dict[TaskKey, str])
     """The tasks in the queue of a named state, each with the reason why it waits, if it does."""
+    _awaiting_rules: set[TaskKey] = field(default_factory=set[TaskKey])
+    """The ready tasks whose environment is held. The note that releases them touches no task."""
 
     def __post_init__(self) -> None:
         self.candidates = Candidates(self.me, self.settings, self.state, self.presence, self.versions)
@@ -104,7 +107,8 @@ class Scheduler:
         """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""
         effects: list[Effect] = []
         gated = [(id, None) for id in self.confirmations.advance(now)]
-        affected = self._find_affected_tasks([*touched, *gated, *self.conditions.pop_retries(now)], effects)
+        resumed = *self.conditions.pop_retries(now), *self._pop_released()
+        affected = self._find_affected_tasks([*touched, *gated, *resumed], effects)
         if not affected and not self._has_lost_writer():
             return [], effects
         for run in {run.id: run for run, _ in affected.values()}.values():
@@ -116,6 +120,22 @@ class Scheduler:
         for run, task in affected.values():
             self._consider(run, task, now, ops, effects)
         return ops, effects
+
+    def _pop_released(self) -> set[TaskKey]:
+        released = {key for key in self._awaiting_rules if not self.get_rules_wait(key)}
+        self._awaiting_rules -= released
+        return released
+
+    def get_rules_wait(self, key: TaskKey) -> str:
+        """Return why a ready task waits for the rules of its environment, or "". One that runs no steps need not."""
+        run = self._find_run_with(key)
+        if run is None:
+            return ""
+        reason = explain_hold(run, key[1], self.state.get_notes)
+        if not reason or not run.get_view(key[1], self.state.authority).ready:
+            return ""
+        is_skipped = self.conditions.get_skip(run, key[1]) is not None
+        return "" if is_skipped or self.claimer.needs_no_execution(key, run) else reason
 
     def _has_lost_writer(self) -> bool:
         """Return whether a queued task no longer exists, which no affected task shows."""
@@ -213,6 +233,8 @@ class Scheduler:
         wait_reason = self.state.groups.get_wait_reason(run, view.spec, self.state.authority) if run.groups else ""
         if not wait_reason and view.status is None and (view.ready or claim is not None):
             wait_reason = self._get_wait_for_voters(run, task) or self.get_writer_wait(key)
+        if not wait_reason and (wait_reason := self.get_rules_wait(key)):
+            self._awaiting_rules.add(key)
         if view.ready and self.conditions.evaluate(run, task, now, effects):
             self._close(key)
         elif view.status is not None:

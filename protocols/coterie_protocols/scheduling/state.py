@@ -555,6 +555,9 @@ class State:
         assert run.submission is not None, "a known run has a submission"
         return self._permissions.get_owners(run.submission.header, run.submission.op, self.authority)
 
+    def get_last_registered_ms(self, name: str) -> int:
+        return self._registrations.get_last_registered_ms(name, self.authority)
+
     def get_registrar(self, run: Run) -> PeerId | None:
         """Return the member that owned a run's registered workflow when the run was submitted."""
         assert run.submission is not None, "a known run has a submission"

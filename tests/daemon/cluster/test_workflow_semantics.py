@@ -15,7 +15,7 @@ from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.cluster.views import JobView, RunView
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.names import RELEASE_LABEL
+from coterie_protocols.names import FORMATS_LABEL, RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
@@ -421,6 +421,54 @@ async def test_withheld_job_does_not_ask_for_approval(tmp_path: Path) -> None:
         view = await cluster.wait_until(run, lambda view: view.ended_at)
     assert [job.reason for job in view.jobs] == [NO_MACHINE, WITHHELD]
     assert view.status == "cancelled", "a run in which everything was skipped is not a success"
+
+
+WINDOWS = "runs-on: windows-2025, steps: [{run: x}]"
+UPLOADS = f"env: {{KEY: '${{{{ secrets.UPLOAD }}}}'}}, {PASSES}"
+LATE_MATRIX = "strategy: {matrix: {n: ['${{ needs.windows.result }}']}}"
+
+
+@pytest.mark.parametrize(
+    ("jobs", "called"),
+    [
+        (f"windows: {{{WINDOWS}}}, publish: {{needs: windows, {UPLOADS}}}", ""),
+        (
+            f"windows: {{{WINDOWS}}}, a: {{needs: windows, {PASSES}}}, publish: {{needs: a, if: always(), {UPLOADS}}}",
+            "",
+        ),
+        (f"windows: {{{WINDOWS}}}, publish: {{needs: windows, {LATE_MATRIX}, {UPLOADS}}}", ""),
+        (f"windows: {{{WINDOWS}}}, call: {{needs: windows, secrets: inherit, {CALL}}}", f"publish: {{{UPLOADS}}}"),
+        (
+            f"windows: {{{WINDOWS}}}, call: {{needs: windows, {LATE_MATRIX}, secrets: inherit, {CALL}}}",
+            f"publish: {{{UPLOADS}}}",
+        ),
+        (f"call: {{secrets: inherit, {CALL}}}", f"windows: {{{WINDOWS}}}, publish: {{needs: windows, {UPLOADS}}}"),
+        (f"call: {{{CALL}}}, publish: {{needs: call, {UPLOADS}}}", f"windows: {{{WINDOWS}}}"),
+    ],
+)
+async def test_a_job_with_a_secret_does_not_follow_a_skipped_platform(tmp_path: Path, jobs: str, called: str) -> None:
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(replace(build(jobs, called), skip_other_platforms=True))).run
+        view = await cluster.wait_until(run, lambda view: view.ended_at)
+        [state] = cluster.peer_harness.replica.runs.find(run)
+    [publish] = [job for job in view.jobs if "publish" in job.id]
+    assert (publish.status, publish.reason) == ("skipped", WITHHELD)
+    task = state.specs[publish.id]
+    assert FORMATS_LABEL in task.labels, "release 0.7.0 would start it"
+    if task.callers:
+        assert all(FORMATS_LABEL in spec.labels for spec in state.submission.op.tasks if spec.role)
+
+
+async def test_other_jobs_still_follow_a_skipped_platform_on_any_release(tmp_path: Path) -> None:
+    token = "env: {KEY: '${{ secrets.GITHUB_TOKEN }}'}"
+    jobs = f"windows: {{{WINDOWS}}}, check: {{needs: windows, {token}, {PASSES}}}, linux: {{{PASSES}}}, "
+    request = build(f"{jobs}upload: {{needs: linux, {UPLOADS}}}")
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(replace(request, skip_other_platforms=True))).run
+        outcome = await cluster.finish(run)
+        [state] = cluster.peer_harness.replica.runs.find(run)
+    assert outcome.jobs == {"windows": "skipped", "check": "success", "linux": "success", "upload": "success"}
+    assert not any(FORMATS_LABEL in spec.labels for spec in state.specs.values())
 
 
 async def test_submission_selects_jobs_and_combinations_and_sets_variables(tmp_path: Path) -> None:

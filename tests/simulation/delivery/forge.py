@@ -87,6 +87,7 @@ class ModelForge:
         """A short name for each commit, in the order of their creation."""
         self.fork_commits: set[str] = set()
         self.is_actions_enabled = False
+        self._was_switched = False
         self.actions_commits: set[str] = set()
         """The pushed commits that the forge's own Actions have run."""
         self.job_commits: set[str] = set()
@@ -204,6 +205,7 @@ class ModelForge:
             return httpx.Response(200, json={"permission": "write", "user": BOB})
         if request.method == "PUT":
             self.is_actions_enabled = path.endswith("/enable")
+            self._was_switched = True
             return httpx.Response(204)
         document = self._build_document(path, request.url.params, revision)
         headers = {"date": formatdate(EPOCH_S + self._now(), usegmt=True)} if path == "/repos/search" else {}
@@ -260,6 +262,10 @@ class ModelForge:
             case ["activities", "feeds"]:
                 pushes = ((ref, change) for ref, changes in self.history.items() for change in reversed(changes))
                 return [_log_push(ref, change) for ref, change in pushes]
+            case ["environments"]:
+                return {"environments": []}
+            case ["actions", "workflows"] if not self.is_actions_enabled and not self._was_switched:
+                return {"workflows": []}
             case ["actions", "workflows"]:
                 state = "active" if self.is_actions_enabled else "disabled_manually"
                 return {"workflows": [{"path": ".github/workflows/production.yml", "state": state}]}

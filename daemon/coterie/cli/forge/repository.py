@@ -102,9 +102,10 @@ def add(
     name: str,
     files: tuple[str, ...],
 ) -> None:
-    """Add a repository to the coterie, and run all of its workflows from now on.
+    """Add a repository to the coterie, and run its workflows from now on.
 
-    If the forge's own Actions run them today, use `coterie repository migrate` instead.
+    If the forge's own Actions run them today, use `coterie repository migrate` instead. Workflows that are disabled on
+    the forge are left out unless -w names them. The reviewers and branch rules of its environments are imported.
 
     Inside a clone, the default is its origin. With --shared, every present and future server can take over the polling.
     Later repositories of the same owner get the same token, and a new token replaces it for all of them.
@@ -182,6 +183,7 @@ def _add_matching(client: Client, pattern: PatternDocument, request: Body, as_js
         print_json({**pattern, "repositories": list(added.values()), "failures": failures})
     else:
         print_left_out(pattern)
+        print_findings((name, note) for name, item in added.items() for note in item["notes"])
         print_findings(((name, text) for name, item in added.items() for text in _list_warnings(item)), "warning: ")
         public = "public, so approved pull requests from forks run on any machine, in the strict sandbox"
         print_findings((name, public) for name, item in added.items() if item["is_public"])

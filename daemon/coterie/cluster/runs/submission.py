@@ -32,6 +32,7 @@ from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.authority.environment_holds import reserve_held_tasks
 from coterie_protocols.scheduling.claims.reserved_tasks import reserve_run
 from coterie_protocols.scheduling.claims.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
 from coterie_protocols.scheduling.images import IMAGES_TOPIC, read_image_record
@@ -46,6 +47,7 @@ from coterie_protocols.workflow.authority.environments import (
 from coterie_protocols.workflow.authority.job_authority import derive_authority
 from coterie_protocols.workflow.authority.repository_scope import scope_group, scope_tasks
 from coterie_protocols.workflow.authority.shadow_runs import skip_jobs_with_effects
+from coterie_protocols.workflow.authority.withheld_jobs import reserve_withheld_tasks
 from coterie_protocols.workflow.blobs.document import encode_submission
 from coterie_protocols.workflow.blobs.registration import (
     BOUND_TO_PATTERN,
@@ -180,6 +182,11 @@ class Submitter:
             files = await load_called_workflows(request.text, request.files.get, sources, staging_dir, log.info)
         targets = {version: CallTarget(commit.id, commit.ref, commit.server) for version, commit in commits.items()}
         return replace(request, files=files, git=request.git.with_call_targets(targets))
+
+    @property
+    def stores(self) -> tuple[SharedStore, ValueStores]:
+        """The shared values, and those of this machine."""
+        return self._shared, self._values
 
     @property
     def values_revision(self) -> int:
@@ -328,6 +335,8 @@ def plan_submission(
             submission = replace(submission, options=replace(submission.options, has_state=True))
         gates = build_gates(submission, authority.approvers, request.placement == "job")
     plan = submission.plan
+    tasks = reserve_withheld_tasks(build_task_specs(plan, request.placement, gates, submission.options), submission)
+    tasks = reserve_held_tasks(tasks, request.git.provenance, replica.coterie.get_notes)
     inputs = {name: value for name, value in request.inputs.items() if name != ON_BEHALF_OF_INPUT}
     op = Submit(
         workflow=(plan.run_name or plan.name)[:TITLE_CHARS_MAX],
@@ -339,7 +348,7 @@ def plan_submission(
         placement=request.placement,
         guarantee=request.care,
         retries=request.retries,
-        tasks=scope_tasks(build_task_specs(plan, request.placement, gates, submission.options), submission),
+        tasks=scope_tasks(tasks, submission),
         group=scope_group(build_group(plan.concurrency), submission),
         trigger_key=trigger_key,
         artifacts=tuple(_find_artifact(name, cid, blobs) for name, cid in request.artifacts.items()),

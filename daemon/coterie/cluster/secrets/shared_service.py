@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.runs.approvals import EnvironmentService, build_environment_view
 from coterie.cluster.secrets.clone_rules import build_clone_error, find_exposed_origin, is_known_as
 from coterie.cluster.secrets.environment_store import validate_rules
@@ -28,7 +29,8 @@ from coterie.node.interface import Node
 from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError
-from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.authority.environment_holds import HELD, HOLDS, RELEASED, is_held
+from coterie_protocols.scheduling.repositories import Repository, build_topic
 from coterie_protocols.workflow.authority.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.secrets.secret_validation import (
     BadValue,
@@ -220,7 +222,27 @@ class SharedValueService:
         local = self.local.environments
         if self._may_be_local(record) and local.get(record.environment, record.repository_name) is not None:
             local.remove(record.environment, record.repository_name)
+        for recorded in self.node.coterie.repositories:
+            await self.release_environments(recorded.id)
         return self._build_environment_view(record)
+
+    async def release_environments(self, repository_id: str) -> None:
+        """Let the jobs of the held environments start that now have shared rules.
+
+        If the forge is known to have rules for one, only rules for this very repository replace them. The note follows
+        the rules, so a machine that sees it also enforces those.
+        """
+        topic = build_topic(repository_id, HOLDS)
+        holds = read_notes(self.node, topic)
+        if HELD not in holds.values():
+            return
+        released = {
+            rules.environment: RELEASED
+            for rules in self.store.iter_applicable(repository_id)
+            if rules.kind == "environment" and is_held(repository_id, rules.environment, self.node.coterie.get_notes)
+            if rules.repository_id == repository_id or rules.environment not in holds
+        }
+        await update_notes(self.node, topic, released)
 
     async def remove(self, kind: SharedKind, repository: str, environment: str, name: str = "") -> None:
         """Delete a shared value. `name` is empty for the rules of an environment."""

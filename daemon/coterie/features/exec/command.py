@@ -108,6 +108,7 @@ class _ExecCommand(click.Command):
 @click.option("--stdin", is_flag=True, help="Send standard input to the command.")
 @single_option("--state", metavar="DIR", help="Save this directory to continue from. Without --name, it comes back.")
 @single_option("--name", metavar="NAME", help="Name the run, and pass its --state to the next one.")
+@click.option("--take-over", is_flag=True, help="Take --name from another project, and keep its data.")
 @single_option("--cron", metavar="SCHEDULE", help="Run it on this schedule, in UTC. Needs --name.")
 @single_option(
     "--requirements",

@@ -95,6 +95,7 @@ class Options:
     done: Path | None = None
     host_rate: float | None = None
     max_items: int | None = None
+    take_over: bool = False
 
     @classmethod
     def parse(cls, values: Mapping[str, Any]) -> "Options":
@@ -144,6 +145,10 @@ class Options:
         return [name for name, value in values.items() if value]
 
     @property
+    def claims_name(self) -> bool:
+        return bool(self.name and (self.state or self.cron))
+
+    @property
     def change_option(self) -> str:
         """The option that asks for changes, if any."""
         if self.branch is not None:
@@ -176,6 +181,8 @@ class Options:
             raise UserError("--cron needs --name", "for example: --name prices")
         if self.name is not None and not re.fullmatch(STATE_NAME_PATTERN, self.name):
             raise UserError(f"{self.name!r} is not a valid name", STATE_NAME_RULE)
+        if self.take_over and not self.claims_name:
+            raise UserError("--take-over applies to the name of a state or a schedule", "add --name, or omit it")
         if self.has_items and self.state:
             raise UserError("--state has one writer, so it cannot be used with items", "return files with --output")
         if self.stdin and (self.has_items or self.cron is not None):

@@ -1,7 +1,6 @@
 """Decides to which workflows a step of a migration applies, and what the user should know before it does."""
 
 import re
-import shlex
 from collections.abc import Iterator, Sequence
 
 from coterie.features.migration.assessment import describe_link
@@ -15,6 +14,7 @@ from coterie.forge.credentials.tokens import build_token_url
 from coterie_protocols.dialects import Dialect
 from coterie_protocols.errors import NotFound, UserError, suggest_names
 from coterie_protocols.replica.queries.interface import ReplicaQueries
+from coterie_protocols.scheduling.authority.environment_holds import format_release_command
 from coterie_protocols.workflow.authority.privileged_jobs import downloads_artifacts
 from coterie_protocols.workflow.planning.inputs import DISPATCH
 from coterie_protocols.workflow.secrets.secret_usage import ALL
@@ -52,11 +52,8 @@ def _explain_unreported(check: RequiredCheck, dialect: Dialect) -> tuple[str, st
 def _check_environments(names: set[str], importer: Importer) -> Iterator[tuple[str, str]]:
     repository = importer.repository.name
 
-    def format_command(name: str) -> str:
-        return shlex.join(("coterie", "environment", "set", name, "--repository", repository, "--shared"))
-
     for name in sorted(importer.conflicts if ALL in names else importer.conflicts & names):
-        remedy = f"set all that should apply: {format_command(name)}"
+        remedy = f"set all that should apply: {format_release_command(name, repository)}"
         yield f"the environment {name} has rules both on the forge and here", remedy
     if not importer.has_environments and any(
         name == ALL or not importer.sharing.has("environment", repository, name) for name in names

@@ -83,7 +83,13 @@ class MigrationService:
         async with self._lock:
             sharing_notes: list[str] = []
             repository = await self.commands.add(
-                location, "", token, initial_modes={OTHERS: "off"}, is_shared=is_shared, notes=sharing_notes
+                location,
+                "",
+                token,
+                initial_modes={OTHERS: "off"},
+                imports_rules=False,
+                is_shared=is_shared,
+                notes=sharing_notes,
             )
             entry = added.find_entry(repository)
             assert entry is not None, "it has just been added"

@@ -53,7 +53,7 @@ def install(host: FeatureHost) -> None:
         return KeptParts(AttemptKeeper(client, host.sign, slot, claim, JobTrace()))
 
     host.extensions.save_openers.append(open_parts)
-    host.extensions.state_openers.append(partial(open_daemon_directory, named))
+    host.extensions.state_openers.append(partial(open_daemon_directory, named, host.blobs))
     host.streams.register(STATE_SERVICE, StateServer(node, store, retention.would_keep, host.is_leaving).handle_stream)
     host.extensions.actions[STATE_ACTION] = run_step
     host.extensions.stores.append(upkeep)

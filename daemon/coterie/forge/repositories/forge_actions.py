@@ -94,8 +94,12 @@ class ForgeActions:
         def read(workflow: Mapping[str, Any]) -> tuple[str, ForgeState]:
             return get_file_name(workflow["path"]), "active" if workflow["state"] == "active" else "disabled"
 
+        path = f"{self._base}/workflows"
         try:
-            return dict(await self.api.list_all(f"{self._base}/workflows", read, "workflows"))
+            if self.api.host.dialect.paginates_workflows:
+                return dict(await self.api.list_all(path, read, "workflows"))
+            with (await self.api.get(path)).read() as document:
+                return dict(map(read, document["workflows"] or ()))
         except ApiError as error:  # Forgejo has no such route, and GitHub denies it to some tokens
             if not is_denied(error):
                 raise

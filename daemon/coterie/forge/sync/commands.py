@@ -7,7 +7,9 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
+from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.secrets.repository_owners import confirm_owner
+from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.views import AddOptions
 from coterie.cluster.workflow_modes import (
     ACKNOWLEDGED,
@@ -21,6 +23,8 @@ from coterie.cluster.workflow_modes import (
 from coterie.forge.events.pushes import read_refs
 from coterie.forge.repositories.commit_files import read_workflow_files
 from coterie.forge.repositories.cursors import ALL_REFS, SharedCursors, mark_applied
+from coterie.forge.repositories.environment_rules import RuleImporter
+from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
@@ -35,6 +39,7 @@ from coterie.forge.sync.sharing import Sharing, plan_sharing
 from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.dialects import DIALECTS
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, suggest_names
+from coterie_protocols.scheduling.authority.environment_holds import HELD, HOLDS, UNREAD
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
 from coterie_protocols.scheduling.repository_patterns import matches_pattern
 from coterie_protocols.workflow.secrets.secret_validation import BadValue
@@ -47,6 +52,7 @@ class RepositoryCommands:
 
     poller: AddedPoller
     watcher: RepositoryWatcher
+    values: SharedValueService
     on_access: Callable[[Repository], None] = lambda _: None
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
@@ -58,6 +64,7 @@ class RepositoryCommands:
         options: AddOptions = AddOptions(),  # noqa: B008 - immutable
         *,
         initial_modes: Mapping[str, str] | None = None,
+        imports_rules: bool = True,
         is_shared: bool = False,
         confirms_owner: bool = False,
         notes: list[str] | None = None,
@@ -66,10 +73,13 @@ class RepositoryCommands:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
         If `options` name workflows, only those run from now on, besides any that were migrated. `initial_modes`
-        apply only if the repository has not been added yet. With `is_shared`, the servers get access too, and `notes`
-        receives a description of what they got. A new repository has the credential and the options of its pattern
-        by default. If no person chose it, `check_automatic` may refuse it. Raise UserError on failure.
+        apply only if the repository has not been added yet. Without either, a new one leaves out the workflows that are
+        disabled on the forge. Its environments are held until their rules are imported, here or by the caller. With
+        `is_shared`, the servers get access too. `notes` receives a description of all this. A new repository has the
+        credential and the options of its pattern by default. If no person chose it, `check_automatic` may refuse it.
+        Raise UserError on failure.
         """
+        notes = [] if notes is None else notes
         added, sync = self.poller.added, self.poller.sync
         node = added.node
         self._require_poller_roles("add")
@@ -128,6 +138,8 @@ class RepositoryCommands:
                 git = await subscription.fetch(())
                 files, optional = options.workflows, pattern.options.workflows if pattern else ()
                 modes = await _select_workflows(subscription, git, files, optional) if files else {}
+                if is_new and not files and not initial_modes:
+                    modes = await _leave_out_disabled(subscription, git, recorded, notes)
                 if initial_modes and recorded is not None and recorded.mode == "discovered":
                     await _require_untagged(subscription, git)
             except UserError:
@@ -139,8 +151,12 @@ class RepositoryCommands:
             if sharing is not None:
                 await added.shared.share(entry, sharing.app, sharing.others, repository.name)
                 await trio.to_thread.run_sync(added.entries.remove, entry.id)
-                if notes is not None:
-                    notes += sharing.notes
+                notes += sharing.notes
+            api = subscription.api
+            has_environments = api is not None and api.host.dialect.has_actions_settings
+            if is_new and has_environments:  # rules need the record, and with that, any poller can start a run
+                holds = build_topic(repository.id, HOLDS)
+                await update_notes(node, holds, dict.fromkeys(read_notes(node, holds), "") | {UNREAD: HELD})
             await record_origin(node, repository.id, is_automatic=check_automatic is not None)
             await write_modes(added.node, repository.id, (initial_modes if is_new else None) or modes)
             if recorded is not None and recorded.mode == "discovered":  # continue where discovery stopped
@@ -153,6 +169,8 @@ class RepositoryCommands:
                 await RepositorySync(sync.starter, sync.lag_s).sync(unrecorded, is_leader=False)
             current = await sync.track_renames(subscription).identify_owner()
             await sync.record(current, sets_options=True)
+            if api is not None and has_environments and imports_rules:
+                await RuleImporter(api, current, self.values, notes).import_or_explain()
             if confirms_owner:
                 await confirm_owner(node, current)
             await self.poller.publish(repository, READY)
@@ -279,10 +297,16 @@ async def _read_default_workflows(subscription: Subscription, git: GitRepository
     return {get_file_name(path): text for path, text in texts.items()}
 
 
+async def _list_tagged(subscription: Subscription, git: GitRepository) -> list[str]:
+    """Return the workflows that discovery runs."""
+    texts = await _read_default_workflows(subscription, git)
+    return [name for name, text in texts.items() if read_tags_untrusted(text).route != "github"]
+
+
 async def _require_untagged(subscription: Subscription, git: GitRepository) -> None:
     """Raise UserError if discovery runs workflows. Adding would stop them, or give them more events and a token."""
-    texts, repository = await _read_default_workflows(subscription, git), subscription.repository
-    if tagged := [name for name, text in texts.items() if read_tags_untrusted(text).route != "github"]:
+    repository = subscription.repository
+    if tagged := await _list_tagged(subscription, git):
         options = [word for name in tagged for word in ("-w", name)]
         command = shlex.join(
             ("coterie", "repository", "add", f"{repository.server_url}/{repository.full_name}", *options)
@@ -291,6 +315,30 @@ async def _require_untagged(subscription: Subscription, git: GitRepository) -> N
             f"discovery runs {', '.join(tagged)} of {repository.name}, but only an added repository can be migrated",
             f"add it first, which runs them for all branches and pull requests: {command}",
         )
+
+
+async def _leave_out_disabled(
+    subscription: Subscription, git: GitRepository, recorded: Repository | None, notes: list[str]
+) -> dict[str, str]:
+    """Return the modes of the workflows that are disabled on the forge.
+
+    Only a workflow's own switch counts. Whoever has turned off all of Actions wants the coterie to take its place.
+    """
+    if subscription.api is None or subscription.default_ref not in await read_refs(git):
+        return {}  # Gitea answers with a server error if the repository is empty
+    states = await ForgeActions(subscription.api, subscription.repository.full_name).list_workflows()
+    if states is None and subscription.api.host.dialect.has_actions_settings:
+        notes.append("the token cannot read which workflows are disabled on the forge, so all run; choose some with -w")
+    disabled = sorted(file for file, state in (states or {}).items() if state == "disabled")
+    if disabled and recorded is not None and recorded.mode == "discovered":  # those that already run here continue
+        tagged = await _list_tagged(subscription, git)
+        disabled = [file for file in disabled if file not in tagged]
+    if disabled:
+        notes.append(
+            f"left out, because they are disabled on the forge: {', '.join(disabled)}; to run them, repeat the command "
+            "with -w for each workflow that should run, or with -w '*'"
+        )
+    return dict.fromkeys(disabled, "off")
 
 
 async def _select_workflows(

@@ -304,9 +304,10 @@ class PatternService:
             if _is_current_admin(self.added.node):
                 try:
                     check = partial(self._require_eligible, pattern, item.id, matches[item])
-                    await self.commands.add(item.name, "", "", check_automatic=check)
+                    notes: list[str] = []
+                    await self.commands.add(item.name, "", "", notes=notes, check_automatic=check)
                     del waiting[item]
-                    log.info("added a new repository", repository=item.name, pattern=pattern.name)
+                    log.info("added a new repository", repository=item.name, pattern=pattern.name, notes=notes)
                 except UserError as error:
                     waiting[item] = f"adding it failed: {format_with_hint(error)}"
         return waiting

@@ -11,6 +11,7 @@ import trio
 
 from coterie.cluster.secrets.given_values import GivenValues
 from coterie.cluster.secrets.repository_owners import advise_confirmation, has_unconfirmed_owner
+from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, ReasonsView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
@@ -121,7 +122,10 @@ class RepositoryService:
             "watched": self.watcher,
             "discovered": DiscoveryPoller(self.owner_pollers, self.sync, self._mirrors, settings.job_tokens),
         }
-        self.commands = RepositoryCommands(self.added_poller, self.watcher)
+        self.values = SharedValueService(
+            node, *starter.registry.submitter.stores, unix_ms, self.watcher.get_bound_names
+        )
+        self.commands = RepositoryCommands(self.added_poller, self.watcher, self.values)
         self.patterns = PatternService(self.commands, self.added, self._interval_s)
         self.audit_added: Callable[[Repository], Awaitable[list[str]]] | None = None
         """Inspects a repository that was just added, and returns warnings that the listing lacks."""

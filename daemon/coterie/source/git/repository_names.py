@@ -97,7 +97,7 @@ def derive_full_name(directory: str, origin: str, *, is_bare: bool = False) -> s
     """
     names = list_repository_names(directory, origin.strip())
     if not find_hosted_name(names):
-        return _name_directory(_list_sources(names[0])[-1] if len(names) > 1 and not is_bare else directory)
+        return _name_directory(list_sources(names[0])[-1] if len(names) > 1 and not is_bare else directory)
     parts = [part for part in _split_host_and_path(origin.strip())[1].split("/") if part not in ("", ".", ".git")]
     return "/".join(parts[-2:]).removesuffix(".git")
 
@@ -111,7 +111,7 @@ def choose_recorded_name(paths: Sequence[str], recorded: Mapping[str, Sequence[s
     if match := _match_recorded_name(paths, recorded):
         return match
     is_root = len(paths) == 1 and os.path.isdir(os.path.join(paths[0], ".git"))  # saves most runs a Git command
-    sources = [paths[0]] if is_root else _list_sources(paths[0])
+    sources = [paths[0]] if is_root else list_sources(paths[0])
     root, base = sources[-1], _name_directory(sources[-1])
     match = _match_recorded_name(sources[::-1], recorded) or _name_remote(root, recorded)
     if match or len(paths) == 1:  # a work tree without an origin may push to its namesake through another remote
@@ -121,7 +121,7 @@ def choose_recorded_name(paths: Sequence[str], recorded: Mapping[str, Sequence[s
     return next((name for name in (base, f"{parent}/{base}") if name.lower() not in taken), f"{_hash(root)}/{base}")
 
 
-def _list_sources(directory: str) -> list[str]:
+def list_sources(directory: str) -> list[str]:
     """Return `directory`, the directory that it is a worktree or a clone of, the source of that one, and so on.
 
     They share only their name. Secrets remain bound to the names from `list_repository_names`.
@@ -168,7 +168,7 @@ def list_remote_names(directory: str) -> set[str]:
     """Return the names of all remotes of a work tree, and of the directories that it is a worktree or a clone of."""
     return {
         name
-        for source in _list_sources(directory)
+        for source in list_sources(directory)
         for remote in _read_remotes(source)
         for name in list_repository_names(source, remote)[:-1]
     }

@@ -48,6 +48,10 @@ class CoterieQueries:
         """The recorded repositories."""
         return RepositoryQueries(self._state)
 
+    def get_last_registered_ms(self, name: str) -> int:
+        """Return when a workflow was last registered by hand, even if it has been removed since, or 0."""
+        return self._state.get_last_registered_ms(name)
+
     def get_notes(self, topic: str) -> Mapping[str, NoteValue]:
         """Return the notes (replicated key-value entries) of a topic by key."""
         return self._state.get_notes(topic)

@@ -64,8 +64,9 @@ class FinalityQueries:
         return () if is_quorum(epoch.voters, reliable) else missing
 
     def get_wait_reason(self, run: Run, task: str) -> str:
-        """Return why a task that is ready or claimed waits for the voters or for its turn to write, or ""."""
-        if reason := self._scheduler.get_writer_wait((run.id, task)):
+        """Return why a task that is ready or claimed waits for the voters, its turn to write or rules, or ""."""
+        key = run.id, task
+        if reason := self._scheduler.get_writer_wait(key) or self._scheduler.get_rules_wait(key):
             return reason
         authority = self._scheduler.state.authority
         view = run.get_view(task, authority)

@@ -107,6 +107,12 @@ class RegistrationIndex:
         ops = reversed(self._effective.get(name, []))
         return next((header for header, op in ops if header.lamport < lamport and isinstance(op, Register)), None)
 
+    def get_last_registered_ms(self, name: str, authority: Authority) -> int:
+        """Return when a workflow that is not shared was last registered, even if it has been removed since, or 0."""
+        self.get_current(authority)
+        ops = reversed(self._effective.get(name, []))
+        return next((header.time_ms for header, op in ops if isinstance(op, Register)), 0)
+
     def _select_effective(self, ops: list[_RegistrationOp], authority: Authority) -> list[_RegistrationOp]:
         """Return the effective ops among the ops for one name, which must be sorted oldest first."""
         effective: list[_RegistrationOp] = []

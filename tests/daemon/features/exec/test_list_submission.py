@@ -47,7 +47,7 @@ def _project(tmp_path, monkeypatch):
 def test_options_reach_the_plan(options: str, fields: dict) -> None:
     plan = Submitted([*options.split(), *EACH]).read_json(name_list("command"), PLAN_MEMBER)
     growth = {} if "is_grouped" in fields else {"can_add": True, "items_max": TOTAL + 100_000}
-    expected = Plan(TOTAL, **growth | fields, has_outputs="--output" in options)
+    expected = Plan(TOTAL, **growth | fields, has_outputs="--output" in options, may_add_private=False)
     assert plan == {**asdict(expected), "pack_starts": []}
 
 

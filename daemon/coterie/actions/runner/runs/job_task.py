@@ -17,6 +17,7 @@ from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import qualify_name
 from coterie_protocols.workflow.authority.environments import build_gates, mark_called_tasks
+from coterie_protocols.workflow.authority.withheld_jobs import reserve_withheld_tasks
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.planning.call_tasks import add_locks, format_opening_name, qualify_tasks
 from coterie_protocols.workflow.planning.calls import get_declared_outputs
@@ -132,6 +133,8 @@ class JobTask:
         gates = build_gates(expanded, submission.approvers, split_calls=True) if self._task.role == "nested" else {}
         named = _mask_names(workflow, combinations)
         tasks = build_matrix_tasks(named, submission.options, workflow.is_incomplete(jobs[0]), gates)
+        if jobs[0].call is not None:  # any other job has just been judged
+            tasks = reserve_withheld_tasks(tasks, submission)
         return _qualify_in(workflow, tasks)
 
     def _expand_call(self) -> JobOutcome | Expansion:
@@ -147,6 +150,7 @@ class JobTask:
         gates = build_gates(submission, submission.approvers, split_calls=True)
         named = _mask_names(called, submission.plan.jobs)
         tasks = mark_called_tasks(build_job_tasks(named, gates, submission.options), submission)
+        tasks = reserve_withheld_tasks(tasks, submission, is_incomplete=self.workflow.is_incomplete(job))
         return qualify_tasks(called.prefix, add_locks(_drop_held_groups(called, tasks), [*groups.values()][::-1]))
 
     def _close_call(self) -> JobOutcome:

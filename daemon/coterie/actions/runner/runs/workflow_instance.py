@@ -18,6 +18,7 @@ from coterie_protocols.workflow.authority.job_access import (
 )
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.authority.token_permissions import DEFAULT_PERMISSIONS, Permissions, resolve_permissions
+from coterie_protocols.workflow.authority.withheld_jobs import list_jobs_with_secrets
 from coterie_protocols.workflow.model import Concurrency, PlannedJob, Submission
 from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, resolve_for_environment
 
@@ -163,7 +164,7 @@ class WorkflowInstance:
         )
 
     def may_publish(self, job: PlannedJob) -> bool:
-        """Return whether the job has an environment or a write permission. A call delegates both to its jobs."""
+        """Return whether the job has an environment, a secret or a write permission. A call leaves all to its jobs."""
         if job.call is not None:
             return False
         has_environment = (
@@ -171,7 +172,8 @@ class WorkflowInstance:
             if job.deferred
             else any(combination.environment for combination in (job, *self.planned[job.job]))
         )
-        return has_environment or "write" in self.get_permissions(job).values()
+        has_secret = job.job in list_jobs_with_secrets(self.submission)
+        return has_environment or has_secret or "write" in self.get_permissions(job).values()
 
     def get_permissions(self, job: PlannedJob, default: Permissions = DEFAULT_PERMISSIONS) -> Permissions:
         """Return the job's permissions. `default` is its repository's.

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -63,6 +64,7 @@ class Submission:
 
     def __init__(self, client: Client, options: Options, scratch: Path, done: "DoneFile | None" = None) -> None:
         self._done = done
+        self._project_id = ""
         self._client = client
         self._options = options
         self._tree = LocalTree(
@@ -160,8 +162,10 @@ class Submission:
 
     def _plan_whole_list(self) -> "Plan":
         from coterie.features.exec.send.lists.submission import build_plan
+        from coterie.lists.private_hosts import has_private_host
 
-        return build_plan(self._options, len(self.items), self._fleet)
+        plan = build_plan(self._options, len(self.items), self._fleet)
+        return replace(plan, may_add_private=plan.can_add and any(map(has_private_host, self.items)))
 
     @property
     def _fleet(self) -> "Fleet":
@@ -216,6 +220,7 @@ class Submission:
             self._uploads.artifacts.update(upload_stdin(self._client, self._uploads.scratch, self._checks))
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
         git |= RunMetadata(kind="list" if self._options.has_items else "command")
+        git |= RunMetadata(project_id=self._project_id).drop_empty()
         if not self._options.cron:
             git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies
         return {
@@ -254,11 +259,19 @@ class Submission:
             items = self._unfinished.complete(items)
             known_keys = self._unfinished.iter_known_keys()
         upload_list(uploads, plan, items, packer, known_keys, is_scheduled=bool(options.cron))
+        self._claim_name()
         if plan.record_state and self._done is not None:
             from coterie.features.exec.send.lists.unfinished import seed_record
 
             seed_record(self._client, plan.record_state, self._done, uploads.scratch)
         return text
+
+    def _claim_name(self) -> None:
+        """This follows the checks of the files, so that a refused command takes no name, and precedes the seed."""
+        if self._options.claims_name:
+            from coterie.features.exec.send.project_name import claim_name
+
+            self._project_id = claim_name(self._client, self._options, self._tree.root)
 
     def _create_packer(self) -> "InputPacker | None":
         if not self._options.each_chunk and not self._builder.invocation.has_input_files:
@@ -317,6 +330,7 @@ class Submission:
             self._checks.refuse_in_seed(self._tree.root / name for name in state_files)
         if self._output_seed and members:
             self._output_seed.upload(self._uploads)
+        self._claim_name()
         if not state:
             return self._builder.build_single("", has_seed=False)
         directory = Path(state)

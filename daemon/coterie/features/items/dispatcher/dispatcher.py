@@ -6,7 +6,7 @@ successor. An added item is leased only after the commit that has added it, so t
 position.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
@@ -39,7 +39,9 @@ from coterie.features.items.messages import (
     Welcome,
 )
 from coterie.lists.plan import KNOWN_ITEMS_MAX, Item, Plan
+from coterie.lists.private_hosts import has_private_host
 from coterie.lists.records import Record, iter_records_untrusted
+from coterie.lists.tallies import shorten_text
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, TryLater
@@ -61,6 +63,10 @@ COMMIT_PAUSE_FACTOR: Final = 15
 COMMIT_PAUSE_S_MAX: Final = 1.0
 PAUSE_COMMIT_INTERVAL_S: Final = 10.0
 """During a pause, nothing else may be committed, and a successor would wait for all of it again."""
+DROPPED_NAMED_MAX: Final = 10
+"""How many dropped items get a notice of their own."""
+_DROPPED: Final = "dropped an added item with a private host: {} (to follow such links, list one yourself)"
+_DROPPED_MORE: Final = "further added items with private hosts are dropped without being named"
 _SINGLE_COPY: Final = "some results are only on {} until another machine can take a copy"
 
 
@@ -97,6 +103,7 @@ class Dispatcher:
         self._pending: list[Record] = []
         self._pending_bytes = 0
         self._topics: set[str] = set()
+        self._dropped_count = 0
         self._needs_commit = trio.Event()
         self._commit_pause = trio.CancelScope()
         self._timer = trio.CancelScope()
@@ -251,7 +258,7 @@ class Dispatcher:
         plan = self._items.plan
         row = record.row
         item = Item.decode(self._items.read(row.position)) if plan.has_keys else Item(row.item)
-        lines = row.added if plan.can_add and not row.error else ()
+        lines = self._drop_private(row.added) if plan.can_add and not row.error else ()
         added_start = len(self._items) if lines else 0
         row = row._replace(
             machine=machine,
@@ -267,6 +274,20 @@ class Dispatcher:
             key=item.key,
         )
         return Record(row, record.data)
+
+    def _drop_private(self, lines: Sequence[str]) -> Sequence[str]:
+        """Added lines come from strangers' pages, whose links must not lead a crawl into the machines' own network."""
+        if self._items.plan.may_add_private:
+            return lines
+        kept: list[str] = []
+        for line in lines:
+            if not has_private_host(line):
+                kept.append(line)
+            elif self._dropped_count < DROPPED_NAMED_MAX:
+                self._dropped_count += self._add_notice(_DROPPED.format(shorten_text(line)))
+            else:
+                self._add_notice(_DROPPED_MORE)
+        return kept
 
     def _stop(self, problem: str) -> None:
         if not self._has_ended.is_set():

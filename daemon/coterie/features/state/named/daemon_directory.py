@@ -6,6 +6,7 @@ from pathlib import Path
 
 import trio
 
+from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import Keeper, NamedKeeper
@@ -15,8 +16,10 @@ from coterie.features.state.named.lineage import Lineage
 from coterie.features.state.named.record import Writer
 from coterie.features.state.saves import hash_json
 from coterie.features.state.snapshots import Snapshot, StateDirectory
+from coterie.node.ports.blobs import Blobs
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import BadMessage, TryLater
+from coterie_protocols.workflow.blobs.document import decode_submission_untrusted
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +32,10 @@ class DaemonDirectory:
 
     async def restore(self) -> None:
         self.directory.create()
-        outcome = await self.keeper.restore(self._unpack, self.write)
+        try:
+            outcome = await self.keeper.restore(self._unpack, self.write)
+        except ActionFailed as error:  # no other machine would fare better
+            raise BadMessage(str(error)) from None
         for line in filter(None, (outcome.message, outcome.warning)):
             self.write(line)
 
@@ -48,7 +54,7 @@ class DaemonDirectory:
 
 
 def open_daemon_directory(
-    client: NamedClient, task: StartTask, name: str, path: Path, write: Callable[[str], None]
+    client: NamedClient, blobs: Blobs, task: StartTask, name: str, path: Path, write: Callable[[str], None]
 ) -> DaemonDirectory:
     """Raise UserError, or BadMessage for the run of a repository, whose authority only its plan shows."""
     node = client.node
@@ -62,5 +68,6 @@ def open_daemon_directory(
     if not access.restriction:
         writer = Writer(task.run, task.claim, node.me, hash_json(task.task)[:16])
         lineage = Lineage(client.register, access.address, "")
-        keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace())
+        project_id = decode_submission_untrusted(blobs.read_bytes(task.plan)).git.project_id
+        keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace(), project_id)
     return DaemonDirectory(keeper, StateDirectory(path.parent, (path.name,), may_be_mapped=False), write)

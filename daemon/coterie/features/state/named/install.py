@@ -10,9 +10,10 @@ from coterie.features.state.named.client import NamedClient
 from coterie.features.state.named.holder import NAMED_STATE_SERVICE, Holder
 from coterie.features.state.named.keeper import TAINTED, Reader, TurnKeeper
 from coterie.features.state.named.lineage import Lineage
+from coterie.features.state.named.name_claims import NameClaims
 from coterie.features.state.named.record import Writer
 from coterie.features.state.named.register import Register
-from coterie.features.state.named.routes import add_change_routes, add_query_routes
+from coterie.features.state.named.routes import add_change_routes, add_claim_route, add_query_routes
 from coterie.features.state.named.service import NamedService
 from coterie.features.state.named.store import NamedStore
 from coterie.features.state.named.upkeep import NamedUpkeep
@@ -36,6 +37,7 @@ def install_named_state(host: FeatureHost) -> NamedClient:
     service = NamedService(client)
     add_query_routes(host.extensions.routes, service)
     add_change_routes(host.extensions.routes, service)
+    add_claim_route(host.extensions.routes, service, NameClaims(client))
     return client
 
 
@@ -61,4 +63,4 @@ def build_named_keeper(client: NamedClient, name: str, call: ActionCall, attempt
     if access.restriction or call.trace.is_run_tainted():
         return Reader(client, name, (address, *lineage.list_seeds()), access.restriction or TAINTED)
     writer = Writer(attempt.run, attempt.claim, node.me, hash_json(attempt.task)[:16])
-    return TurnKeeper(client, lineage, access, writer, attempt.claimed_task, call.trace)
+    return TurnKeeper(client, lineage, access, writer, attempt.claimed_task, call.trace, call.submission.git.project_id)

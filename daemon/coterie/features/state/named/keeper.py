@@ -8,11 +8,13 @@ from typing import Final, TypeVar
 
 import trio
 
+from coterie.actions.runner.built_in.action import ActionFailed
 from coterie.actions.runner.jobs.job_trace import JobTrace
 from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import UNCHANGED, Outcome, TakeSnapshot, TurnLost, Unpack
 from coterie.features.state.named.client import AnsweredCopy, NamedClient
 from coterie.features.state.named.lineage import Lineage
+from coterie.features.state.named.owners import NameTaken, require_owner
 from coterie.features.state.named.record import Basis, Record, Revision, Version, Writer
 from coterie.features.state.named.survey import Unavailable, format_arguments
 from coterie.features.state.snapshots import Snapshot
@@ -105,8 +107,16 @@ class TurnKeeper:
     """
 
     def __init__(
-        self, client: NamedClient, lineage: Lineage, access: Access, writer: Writer, task: str, trace: JobTrace
+        self,
+        client: NamedClient,
+        lineage: Lineage,
+        access: Access,
+        writer: Writer,
+        task: str,
+        trace: JobTrace,
+        project_id: str = "",
     ) -> None:
+        self._project_id = project_id
         self._client = client
         self._register = client.register
         self._node = client.node
@@ -139,6 +149,12 @@ class TurnKeeper:
     async def restore(self, unpack: Unpack, write: Write) -> Outcome:
         predecessor = self._lineage.find_predecessor()  # this turn makes its own state the origin
         record = await _persist(self._begin_turn, self._address.name, write)
+        try:
+            # The decision of this turn has brought all earlier ones with it, including any about the name's owner.
+            require_owner(self._register, self._address, self._project_id)
+        except NameTaken as error:
+            await self.end_turn()
+            raise ActionFailed(error.describe()) from None
         if fork := self._register.describe_fork(self._address):
             write(f"##[warning]{fork}")
         if owner := self._address.private_owner:

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import takewhile
+from typing import Protocol
 
 from coterie.features.state.named.record import Record, Revision, Writer, parse_record_untrusted
 from coterie.formats.humanize import format_names
@@ -14,6 +15,10 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN
 from coterie_protocols.scheduling.finality.chains import OutdatedTransition
 from coterie_protocols.scheduling.named_state.addresses import STATE_TOPIC_PREFIX, Address
+
+
+class HasCursors(Protocol):
+    def to_cursors(self) -> dict[str, str]: ...
 
 
 class UnreadableRecord(UserError):
@@ -94,7 +99,7 @@ class Register:
         await self.wait_until(lambda: self.is_settled(address))
         return self.read(address)
 
-    async def replace(self, base: Revision, record: Record) -> bool:
+    async def replace(self, base: Revision, record: HasCursors) -> bool:
         """Return whether the voters have put a record directly after `base`. Cancelling this does not stop them."""
         node = self.node
         address = base.address

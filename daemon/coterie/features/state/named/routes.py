@@ -11,6 +11,7 @@ from coterie.api.routing import Routes
 from coterie.api.streams import StreamResponse
 from coterie.api.uploads import read_with_timeout
 from coterie.cluster.named_state_views import NamedStatesView, NamedStateView, StateProblemsView
+from coterie.features.state.named.name_claims import NameClaimRequest, NameClaims, NameClaimView
 from coterie.features.state.named.service import NamedService, Selection
 from coterie.features.state.named.tree_stream import encode_tree
 from coterie.features.state.snapshots import ENTRIES_MAX, STATE_BYTES_MAX
@@ -95,6 +96,13 @@ def add_change_routes(routes: Routes, service: NamedService) -> None:
         address = service.resolve(selection)
         await service.remove(address)
         return await service.describe(address)
+
+
+def add_claim_route(routes: Routes, service: NamedService, claims: NameClaims) -> None:
+    @routes.post("/v1/states/claim", tags=["state"])
+    async def claim_name(body: NameClaimRequest) -> NameClaimView:
+        """Give the name of a command's state or schedule to its project. Fail if another project has it."""
+        return await claims.claim(service.resolve(Selection(body.name)), body)
 
 
 async def _read_in_thread(chunks: Iterator[bytes]) -> AsyncGenerator[bytes]:
