@@ -123,7 +123,7 @@ def test_a_server_from_the_set_up_sees_the_files_of_each_try(user) -> None:
 @pytest.mark.parametrize("start", ["sleep 600", "setsid sleep 600", "setsid sh -c 'sleep 600 & wait'"])
 def test_the_processes_of_a_try_end_with_it(user, start) -> None:
     script = f"""
-        for pid in $(cat "$RUNNER_TEMP/pids" 2>/dev/null); do if grep -sv ") Z " "/proc/$pid/stat"; then exit 1; fi; done
+        for pid in $(cat "$RUNNER_TEMP/pids" 2>/dev/null); do grep -sv ") Z " "/proc/$pid/stat" && exit 1; done
         {start} >/dev/null 2>&1 & echo $! >>"$RUNNER_TEMP/pids"
     """
     run_list(user, "--jobs 1", script)
