@@ -2,6 +2,7 @@
 
 import os
 import re
+import stat
 from typing import Final
 
 KEY_SEARCH_BYTES: Final = 16 * 1024
@@ -31,11 +32,11 @@ def has_credentials_name(name: str) -> bool:
 
 def has_private_key(path: str) -> bool:
     """Follow no link. A file that cannot be read cannot be sent either."""
-    if os.path.islink(path) or not os.path.isfile(path):
-        return False
     try:
+        if not stat.S_ISREG(os.lstat(path).st_mode):
+            return False
         with open(path, "rb", buffering=0) as file:
             start = file.read(KEY_SEARCH_BYTES)
-    except (FileNotFoundError, PermissionError):
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False
     return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start))

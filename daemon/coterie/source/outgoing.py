@@ -25,7 +25,7 @@ from coterie.source.patterns import Patterns
 from coterie.source.relative_paths import is_in_git
 from coterie.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files
 
-CREDENTIALS_REASON: Final = "it looks like credentials, and is not committed"
+CREDENTIALS_REASON: Final = "it looks like credentials"
 _VALUE_FILE_SUFFIXES: Final = tuple(f"/{name}" for name in DEFAULT_VALUE_FILES)
 
 
@@ -110,7 +110,7 @@ class Outgoing:
 
         If the sender `follows_links`, a name is also judged by the file that it leads to.
         """
-        targets = {name: self._resolve(name) for name in names} if follows_links else {}
+        targets = {name: self.resolve(name) for name in names} if follows_links else {}
         reasons = self._explain_credentials({*names, *targets.values()})
         found: dict[str, str] = {}
         for name in names:
@@ -135,9 +135,9 @@ class Outgoing:
         """Return those of the `untracked` files that have credentials, such as the target of a link `.env.local`."""
         named = set(filter(has_credentials_name, untracked))
         keys = {name for name in untracked if name in named or has_private_key(f"{self.root}/{name}")}
-        return keys | set(map(self._resolve, named)).intersection(untracked)
+        return keys | set(map(self.resolve, named)).intersection(untracked)
 
-    def _resolve(self, name: str) -> str:
+    def resolve(self, name: str) -> str:
         """Return the name without links. Most files are no links themselves, and share their directory with many."""
         if os.path.islink(f"{self.root}/{name}"):
             return os.path.relpath(os.path.realpath(f"{self.root}/{name}"), self._real_root)

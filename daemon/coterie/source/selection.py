@@ -113,6 +113,8 @@ class Selection(Outgoing):
                     continue
             exclusions = self.narrow_exclusions(pattern)
             found = [name for name in self.match_files("--include", pattern) if not exclusions.matches(name)]
+            if exclusions and not os.path.isfile(pattern):  # a link must not bring an excluded file along
+                found = [name for name in found if not exclusions.matches(self.resolve(name))]
             if not found and pattern not in optional:
                 raise build_no_match_error("--include", pattern)
             names += found

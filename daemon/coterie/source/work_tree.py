@@ -15,7 +15,7 @@ from typing import IO, Final
 from coterie.source.data_directories import DATA_DIR_FILES, DataDirectories
 from coterie.source.git.git_command import GitFailed, run_git
 from coterie.source.listing import SUBMODULE_DEPTH_MAX
-from coterie.source.outgoing import CREDENTIALS_REASON, Outgoing
+from coterie.source.outgoing import CREDENTIALS_REASON, Outgoing, is_default_value_file
 from coterie.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files
 from coterie_protocols.errors import UserError
 
@@ -124,6 +124,7 @@ class WorkTreeRecorder:
         )
         untracked = query_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
         credentials = Outgoing(directory).select_credentials(untracked.split("\0")[:-1])
+        credentials -= set(filter(is_default_value_file, credentials))  # `record` restores them, and their targets
         sizes: dict[str, int] = {}
         for name in dict.fromkeys(entry.rstrip("/") for entry in (changed + untracked).split("\0") if entry):
             if data_dirs.contains(name):

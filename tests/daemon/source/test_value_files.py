@@ -57,6 +57,14 @@ def test_value_files_and_their_link_targets_are_excluded_outside_git(tmp_path: P
     assert pack(root).keys() == {".gitattributes"}
 
 
+def test_a_tracked_target_of_a_value_file_travels_only_as_committed(tmp_path: Path) -> None:
+    root = create_tree(tmp_path / "app")
+    (root / "sub").mkdir()
+    (root / "sub" / ".env").symlink_to("../.gitattributes")
+    (root / ".gitattributes").write_text("private\n")
+    assert pack(root)[".gitattributes"] == b".env eol=crlf\n"
+
+
 def test_debug_run_refuses_a_value_file_that_a_retry_would_copy(tmp_path: Path) -> None:
     root = create_tree(tmp_path / "app")
     files = [root / "prod [1].cfg", root / ".secrets"]

@@ -100,8 +100,9 @@ def test_a_command_that_names_an_untracked_file_is_refused(project, arguments: t
     assert Submitted(["--branch", "fix", *arguments]).jobs
 
 
-@pytest.mark.parametrize("name", ["id_rsa", "settings"])
+@pytest.mark.parametrize("name", ["id_rsa", "settings", "link"])
 def test_what_only_include_sends_is_in_no_branch(project, name: str) -> None:
+    shell(project, f"touch ../outside; ln -s ../outside link; {COMMIT}")
     shell(project, f"git update-index --skip-worktree settings; echo marked >>{name}")
     run = ChangeRun(project, "fix", ("--include", name))
     assert "marked" in run.run(f"cat {name}; echo two | tee -a a {name}")

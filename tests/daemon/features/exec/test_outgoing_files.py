@@ -157,6 +157,14 @@ def test_a_link_gives_no_credentials_away(project) -> None:
     assert list_sent() == {"main.py", "in/page"}
 
 
+def test_a_link_brings_no_excluded_file_along(project) -> None:
+    project.write({"in/page": "", "private/pay": MARK})
+    os.symlink(project.directory / "private/pay", "in/link")
+    assert list_items("--exclude private --each-file in cat") == {"in/page"}
+    submit("--exclude private --include in true")
+    assert list_sent() == {"main.py", "in/page"}
+
+
 def test_ignore_rules_apply_outside_git_and_only_to_the_source_tree(project, capsys) -> None:
     project.write({".gitignore": "*.csv\nempty/\n", "in/a.csv": "", "out/a.csv": "", "sub/.gitignore": "!*.csv"})
     project.write({"sub/b.csv": ""})

@@ -78,7 +78,7 @@ def send_repository(
         excludes=_read_excludes(root),
         changed=[*(name for name in uncommitted.written if name in tree.packed), *uncommitted.deleted],
         added=[name for name in uncommitted.added if name in tree.packed],
-        local_only=sorted(local_only),
+        local_only=sorted({*local_only, *tree.followed}) if branch_files else [],
     )
     files: dict[str, bytes | Path] = {FACTS_FILE: json.dumps(facts._asdict()).encode(), PACK_FILE: pack}
     append_to_source(uploads.source, [(f"{REPOSITORY_DIR}/{name}", content) for name, content in files.items()])

@@ -15,6 +15,7 @@ from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.humanize import format_binary_size, format_count
 from coterie.source.git.git_command import find_source_root, run_git_if_repository
 from coterie.source.home_directories import contains_home
+from coterie.source.outgoing import CREDENTIALS_REASON
 from coterie.source.relative_paths import is_placeholder, is_within
 from coterie.source.selection import Selection
 from coterie.source.tree import fits_in_source
@@ -90,6 +91,8 @@ class LocalTree(Selection):
             raise self._explain_size(selected, bytes_max)
         for skipped in result.skipped:
             print_message(f"excluded from the source tree: {skipped}")
+        if CREDENTIALS_REASON in self.withheld.values():
+            print_message("hint: to send a file of credentials to every machine, give --include its exact path")
         return {name for name in result.names.intersection(removed) if self.has_content(name, result.names)}
 
     def _refuse_hidden_sources(self) -> None:

@@ -3,8 +3,8 @@
 import glob
 import os
 import shlex
-from collections.abc import Collection, Iterable
-from itertools import takewhile
+from collections.abc import Collection, Iterable, Mapping
+from itertools import chain, takewhile
 from pathlib import Path
 
 from coterie.features.exec.send.tree import LocalTree
@@ -37,10 +37,7 @@ class InputFiles:
             items = {name: name for name in tree.match_files("--each-file", pattern)}
         else:
             items = self._match_outside(pattern, prefix)
-        # An exclusion can name a file where it is, or as the command sees it.
-        excluded = tree.select_excluded_files({*items, *items.values()})
-        tree.excluded_inputs |= excluded
-        found = [name for name, item in items.items() if name not in excluded and item not in excluded]
+        found = self._drop_excluded(items) if tree.has_exclusions else list(items)
         if not found:
             raise build_no_match_error("--each-file", pattern)
         sent = tree.withhold_credentials(found, follows_links=True)
@@ -54,6 +51,14 @@ class InputFiles:
             for name in sent:
                 self._add_outside(items[name], os.path.normpath(f"{tree.root}/{name}"))
         return [items[name] for name in sent]
+
+    def _drop_excluded(self, items: Mapping[str, str]) -> list[str]:
+        """An exclusion can name a file where it is, as the command sees it, or as the target of its link."""
+        tree = self._tree
+        aliases = {name: (name, item, tree.resolve(name)) for name, item in items.items()}
+        excluded = tree.select_excluded_files(chain.from_iterable(aliases.values()))
+        tree.excluded_inputs |= excluded
+        return [name for name in items if excluded.isdisjoint(aliases[name])]
 
     def _match_outside(self, pattern: str, prefix: str) -> dict[str, str]:
         """Return the item of each file."""
