@@ -60,7 +60,7 @@ def test_files_travel_with_their_items_and_come_back_only_where_they_are_asked_f
     for name in ("-a.png", "b c.png", "model", "out/old"):
         user.write(name, name)
     options = ("--each-file", "*.png", "--include", "model", "--output", "out/", "--batch-size", "1", "--detach")
-    script = 'echo *.png out/*; cat "$1" model >"$2"'
+    script = 'echo $(ls | grep png) out/*; cat "$1" model >"$2"'
     stdout, stderr = user.run(*options, "--", "sh", "-c", script, "sh", "{}", "out/{/.}")
     assert "may go offline" in stderr
     run = stdout.decode().strip()

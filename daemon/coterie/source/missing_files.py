@@ -179,10 +179,12 @@ class MissingFiles:
             reason = "an item gets only its own input file"
         else:
             reason = "ignored files, and links that leave the project, do not travel"
+        has_inputs = any(name in self._inputs for name in names)  # excluding those would skip their items
+        alternative = "take it out of the command or the script" if has_inputs else f"add {exclusion}"
         paths = map(selection.to_item, names)
         return UserError(
             f"{_describe(missing[names[0]])} names {format_truncated_list(paths)}, but {reason}",
-            f"{remedy}; if that is not needed, add {exclusion}",
+            f"{remedy}; if that is not needed, {alternative}",
         )
 
     def _find_credentials(self, missing: Collection[str]) -> dict[str, str]:

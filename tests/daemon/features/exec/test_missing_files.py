@@ -77,7 +77,6 @@ def list_sent_files() -> set[str]:
         ("ls to-directory/", "to-directory", "to-directory/a"),
         ("--each ../list cat", "rows", "rows/b.csv"),
         ("--each-row ../list cat", "rows/b.csv", "rows/b.csv"),
-        ("--each-file 'rows/*' sh count.sh", "rows/a.csv", "rows/a.csv"),
     ],
 )
 def test_a_named_file_must_be_included_or_excluded(capsys, command: str, included: str, sent: str) -> None:
@@ -175,6 +174,13 @@ def test_an_included_input_is_in_the_tree_also_outside_git(tmp_path, monkeypatch
     items = submit("--each-file '*' --include a diff a").read("command.items", "items.jsonl").splitlines()
     assert [Item.decode(item).file.pieces is None for item in items] == [True, False]
     assert list_sent_files() == {"a"}
+
+
+def test_the_advice_for_another_items_input_skips_no_item() -> None:
+    command = "--each-file 'rows/*' sh count.sh"
+    assert re.findall(r"add (--[^;]*)", refuse(command).hint) == ["--include rows/a.csv"]
+    submit(f"--include rows/a.csv {command}")
+    assert "rows/a.csv" in list_sent_files()
 
 
 def test_a_tracked_input_that_does_not_fit_is_refused_only_if_it_is_named(clone) -> None:
