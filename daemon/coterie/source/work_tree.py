@@ -124,7 +124,8 @@ class WorkTreeRecorder:
         )
         untracked = query_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
         credentials = Outgoing(directory).select_credentials(untracked.split("\0")[:-1])
-        credentials -= set(filter(is_default_value_file, credentials))  # `record` restores them, and their targets
+        # `record` restores the files of secrets and variables, and the targets of such links.
+        credentials = {name for name in credentials if not is_default_value_file(name)}
         sizes: dict[str, int] = {}
         for name in dict.fromkeys(entry.rstrip("/") for entry in (changed + untracked).split("\0") if entry):
             if data_dirs.contains(name):
