@@ -235,6 +235,7 @@
         - test_each_part_of_an_item_is_checked_and_the_item_is_not_retried
         - test_a_state_with_a_secret_is_not_saved
         - test_a_map_is_checked_like_a_list
+        - test_no_planted_credential_leaves_its_owner
     - promise: >-
         Secrets are encrypted for the machines that had the `work` role when the run was submitted.
       tests:
