@@ -159,15 +159,19 @@ def test_a_write_outside_the_project_fails_with_a_hint(machine, script, options)
     assert COMMAND_HINT in result.stderr
 
 
-@pytest.mark.parametrize("directory", ["../results", "/mnt/nas/results"])
-def test_a_map_that_writes_outside_the_project_raises(machine, directory) -> None:
+@pytest.mark.parametrize(
+    ("directory", "message"),
+    [("../results", "do not come back: ../results"), ("/mnt/nas/results", MAP_HINT)],
+    ids=["beside", "far"],
+)
+def test_a_map_that_writes_outside_the_project_raises(machine, directory, message) -> None:
     result = machine.map("write", directory)
     assert result.returncode == 1, result.stderr
-    assert MAP_HINT in result.stderr
+    assert message in result.stderr
 
 
 def test_an_item_that_writes_beside_the_project_fails(machine) -> None:
-    result = machine.exec("mkdir ../results; touch ../results/x", "--each", "list")
+    result = machine.exec("mkdir ../results", "--each", "list")
     assert result.returncode in (1, 73), result.stderr
     assert "results" in result.stderr
 

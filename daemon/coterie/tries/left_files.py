@@ -128,7 +128,8 @@ class LeftFileFinder:
             if read_stamp(path) not in (stamp, None):
                 files += _iter_outside(Path(path), path, f"_{path[1:]}")
         for neighbor in place.list_neighbors():
-            files += _iter_outside(neighbor, self._show(f"../{neighbor.name}"), f"_parent/{neighbor.name}")
+            names = self._show(f"../{neighbor.name}"), f"_parent/{neighbor.name}"
+            files += list(_iter_outside(neighbor, *names)) or _list_if_result(neighbor, *names)
         files = [file for file in dict.fromkeys(files) if not self._is_discarded(file.shown, file.path)]
         files.sort(key=lambda file: (file.shown.count("/"), file.shown))
         failing = [file for file in files if not (file.is_ignored and self._rules.tolerates_ignored)]
@@ -200,6 +201,12 @@ def _iter_outside(path: Path, shown: str, name: str) -> Iterator[LeftFile]:
         for child, is_directory in walk(path, "", lambda child: bool(_BY_PRODUCT.fullmatch(os.path.basename(child)))):
             if not is_directory and os.path.isfile(path / child):
                 yield LeftFile(f"{shown}/{child}", f"{name}/{child}", path / child, is_outside=True)
+
+
+def _list_if_result(path: Path, shown: str, name: str) -> list[LeftFile]:
+    """An empty directory beside the tree would exist at home too."""
+    is_result = path.is_dir() and not _BY_PRODUCT.fullmatch(path.name) and not _is_environment(path)
+    return [LeftFile(shown, name, path, is_outside=True)] if is_result else []
 
 
 def format_names(files: Sequence[LeftFile]) -> str:
