@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
 CHECKED_VARIABLE: Final = "COTERIE_CHECKED_SECRETS"
 """A variable of the job, which is missing if nothing is to be checked."""
-SECRET_CHARS_MIN: Final = 8
-"""A shorter value is likely to occur by chance."""
 CHECKED_FILE_BYTES_MAX: Final = 1024**2
 _CREDENTIAL_NAME: Final = "KEY|TOKEN|SECRET|PASS"
 _URL_WITH_PASSWORD: Final = r"://[^/:\s]*:[^/\s]+@"

@@ -5,9 +5,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from coterie.formats.checked_secrets import SECRET_CHARS_MIN
 from coterie.formats.masker import Masker
 
+SECRET_CHARS_MIN: Final = 8
+"""A shorter value is likely to occur by chance."""
 WINDOW_BYTES: Final = 512 * 1024
 OVERLAP_BYTES: Final = 64 * 1024
 """Enough for the largest secret in Base64."""

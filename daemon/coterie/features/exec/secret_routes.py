@@ -9,9 +9,8 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.features.host import FeatureHost
-from coterie.formats.checked_secrets import SECRET_CHARS_MIN
 from coterie.formats.sealed_files import SEALED_KEY_CHARS_MAX, open_key_untrusted
-from coterie.formats.secret_finder import SecretFinder
+from coterie.formats.secret_finder import SECRET_CHARS_MIN, SecretFinder
 from coterie_protocols.errors import BadMessage, NotARecipient, UserError
 
 
