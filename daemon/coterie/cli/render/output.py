@@ -83,7 +83,8 @@ def print_message(text: str) -> None:
     """Print a message to stderr, so that it never mixes with data. In a terminal, wrap it."""
     text = strip_control_sequences(text, keep_colors=supports_color(sys.stderr))
     STATUS_LINE.clear()
-    print(_wrap_message(text, sys.stderr), file=sys.stderr, flush=True)
+    # Another thread's message could come between the text and a line end that is written separately.
+    print(_wrap_message(text, sys.stderr) + "\n", end="", file=sys.stderr, flush=True)
 
 
 def show_status(text: str) -> bool:
