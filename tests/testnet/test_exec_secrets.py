@@ -59,6 +59,12 @@ def test_a_failed_command_keeps_its_exit_code(user) -> None:
     assert fetch_withheld(user, find_run(messages)) == {"stdout": f"{VALUE}\n"}
 
 
+def test_the_settings_in_a_file_of_secrets_change_no_exit_code_and_hide_no_fault(user) -> None:
+    user.write(".env", "DEBUG=1\nWORKERS=3\n")
+    user.run("--secret-file", ".env", "sh", "-c", "exit 31", code=31)
+    assert "do not come back: rows-" in user.run("--secret-file", ".env", "touch", "rows-1", code=73)[1]
+
+
 def test_each_part_of_an_item_is_checked_and_the_item_is_not_retried(user) -> None:
     user.write("list", "clean\noutput\nlong\nfile\nname\nadded\n")
     script = """case $1 in

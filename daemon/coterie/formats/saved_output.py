@@ -10,8 +10,6 @@ from typing import Final
 
 OUTPUTS_INPUT: Final = "command-outputs"
 """The input of `coterie/state` that asks for this. It is a JSON list of further directories to save."""
-CLEAN_EXIT_OUTPUT: Final = "clean_exit"
-"""An output of the command's job, which is missing if the command had no chance to put its state in order."""
 DIRECTORY: Final = ".coterie-output"
 """It is in RUNNER_TEMP, and hidden because that is also the command's TMPDIR."""
 PIPE: Final = "pipe"

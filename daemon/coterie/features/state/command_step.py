@@ -19,7 +19,8 @@ from coterie.features.state.named.register import Register
 from coterie.features.state.output_pairs import Fit
 from coterie.features.state.paired_output import PairedOutput
 from coterie.features.state.snapshots import StateDirectory
-from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, DIRECTORY, OUTPUTS_INPUT, Marker
+from coterie.formats.command_outputs import CLEAN_EXIT_OUTPUT
+from coterie.formats.saved_output import DIRECTORY, OUTPUTS_INPUT, Marker
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import COMMAND_LABEL, RUN_CHARS_SHOWN, RunId
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run

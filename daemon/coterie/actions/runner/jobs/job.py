@@ -23,6 +23,8 @@ from coterie.actions.runner.steps.shard_check import require_share
 from coterie.actions.runner.steps.step_context import StepContext, StepDebugger, format_raw_title
 from coterie.actions.runner.steps.step_run import evaluate_boolean, evaluate_timeout_minutes, run_step
 from coterie.actions.runner.steps.step_use import JobStepFailed, Stage, StepInstance, StepScope
+from coterie.formats.command_outputs import redact_output
+from coterie.formats.submitter import SUBMITTER_VARIABLE
 from coterie_protocols.errors import UserError
 from coterie_protocols.results import format_timeout
 from coterie_protocols.scheduling.tasks.step_records import is_web_url
@@ -200,6 +202,10 @@ class JobRun:
         state = self._state
         outputs = {name: value for name, value in self._create_context().render_all(self._job.outputs).items() if value}
         dropped = [name for name, value in outputs.items() if state.masker.contains_secret(value)]
+        if SUBMITTER_VARIABLE in self._job.env:
+            redacted = {name: redact_output(name, outputs[name], state.masker.mask) for name in dropped}
+            outputs |= {name: value for name, value in redacted.items() if value is not None}
+            dropped = [name for name in dropped if redacted[name] is None]
         if dropped:
             output = StepOutput(state.write)
             for name in dropped:

@@ -6,16 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coterie.features.exec.invocation import (
-    ADVICE_OUTPUT,
-    FAULT_OUTPUT,
-    LEFT_FILES,
-    REVEAL_ADVICE,
-    STARTED_FILE,
-    TRIES_DIR,
-    WARNINGS_OUTPUT,
-    Invocation,
-)
+from coterie.features.exec.invocation import LEFT_FILES, REVEAL_ADVICE, STARTED_FILE, TRIES_DIR, Invocation
 from coterie.features.exec.job.capture import FileCapture
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.input_probe import InputProbe
@@ -25,9 +16,16 @@ from coterie.features.exec.job.saved_capture import UNCLEAN_RISK, SavedCapture
 from coterie.features.exec.job.single_files import SingleFiles
 from coterie.features.state.request import SOCKET_VARIABLE
 from coterie.formats.checked_secrets import CHECKED_VARIABLE
+from coterie.formats.command_outputs import (
+    ADVICE_OUTPUT,
+    CLEAN_EXIT_OUTPUT,
+    EXIT_CODE_OUTPUT,
+    FAULT_OUTPUT,
+    WARNINGS_OUTPUT,
+)
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.retry_delays import compute_retry_delay
-from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, Marker
+from coterie.formats.saved_output import Marker
 from coterie.generated.runner_commands import write_outputs
 from coterie_protocols.errors import UserError
 
@@ -74,7 +72,7 @@ class SingleCommand:
         for warning in self._warnings:
             write_log(f"warning: {warning}")
         # This comes last, because the exit code says that the output is complete.
-        outputs = {WARNINGS_OUTPUT: "\n".join(self._warnings), **self._fault, "exit_code": str(ended.code)}
+        outputs = {WARNINGS_OUTPUT: "\n".join(self._warnings), **self._fault, EXIT_CODE_OUTPUT: str(ended.code)}
         write_outputs(self._output, outputs)
         return ended
 

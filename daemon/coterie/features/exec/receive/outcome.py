@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING
 from coterie.cli.render.formatting import seconds_between
 from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
-from coterie.features.exec.invocation import ADVICE_OUTPUT, FAULT_OUTPUT, SINGLE_ARTIFACT, WARNINGS_OUTPUT
+from coterie.features.exec.invocation import SINGLE_ARTIFACT
 from coterie.features.exec.local.records import Destination
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.shortened_lists import print_some
 from coterie.features.exec.receive.shown_output import ShownOutput
+from coterie.formats.command_outputs import ADVICE_OUTPUT, EXIT_CODE_OUTPUT, FAULT_OUTPUT, WARNINGS_OUTPUT
 from coterie.formats.humanize import format_count, format_names
 from coterie.formats.map_progress import TEXT_CHARS_MAX
 from coterie_protocols.names import RUN_CHARS_SHOWN
@@ -118,7 +119,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
             return 1
         shown.stdout.raise_if_closed()
         return 0
-    code = outputs.get("exit_code", "")
+    code = outputs.get(EXIT_CODE_OUTPUT, "")
     if re.fullmatch(r"[1-9][0-9]{0,2}", code):
         return min(int(code), 255)
     if run["status"] == "cancelled" and run["kind"] == "command" and SINGLE_ARTIFACT not in artifacts:

@@ -6,16 +6,16 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from coterie.features.exec.invocation import (
+from coterie.features.exec.invocation import INVOCATION_VARIABLE, STEP, Invocation
+from coterie.formats.command_outputs import (
     ADVICE_OUTPUT,
+    CLEAN_EXIT_OUTPUT,
+    EXIT_CODE_OUTPUT,
     FAULT_OUTPUT,
-    INVOCATION_VARIABLE,
-    STEP,
     WARNINGS_OUTPUT,
-    Invocation,
 )
 from coterie.formats.generated_steps import PROJECT_VARIABLE, RUN_MODULE
-from coterie.formats.saved_output import CLEAN_EXIT_OUTPUT, OUTPUTS_INPUT
+from coterie.formats.saved_output import OUTPUTS_INPUT
 from coterie.formats.submitter import SUBMITTER_VARIABLE, Submitter
 from coterie.generated.steps import (
     PREPARE_ENGINE,
@@ -71,7 +71,7 @@ class WorkflowBuilder:
             store = self._build_step("Store the output so far", "store")
             store["env"] = self._secret_variables | store["env"]
             steps.append({**store, "if": "cancelled() && steps.state.outcome == 'success'"})
-        outputs = ("exit_code", WARNINGS_OUTPUT, FAULT_OUTPUT, ADVICE_OUTPUT, CLEAN_EXIT_OUTPUT)
+        outputs = (EXIT_CODE_OUTPUT, WARNINGS_OUTPUT, FAULT_OUTPUT, ADVICE_OUTPUT, CLEAN_EXIT_OUTPUT)
         return self.encode({STEP: self.build_job(steps, *outputs)})
 
     def _build_state_step(self, state: str) -> Document:
