@@ -12,6 +12,7 @@ from zipfile import ZipFile, ZipInfo
 from coterie.client.calls.client import Client
 from coterie.client.stored_values import filter_by_repository
 from coterie.engine.definition import parse_strings
+from coterie.formats.checked_secrets import refuse_index_logins
 from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.source.git.repository_names import find_repository_names
 from coterie_protocols.errors import UserError
@@ -41,6 +42,7 @@ def read_env(env: Variables) -> dict[str, str]:
         if not name or "=" in name or "\0" in name + value:
             raise UserError(f"env: {name!r} is not a valid variable", "use a name without `=`, and no NUL character")
         values[name] = value
+    refuse_index_logins(values)
     return values
 
 

@@ -70,8 +70,7 @@ def choose_indexes(directory: Path, installer: Installer | None, environment: Pa
     If the installer is unknown, the two must agree. uv reads its settings from `directory`, and pip also from the
     virtual `environment`.
     """
-    if environment is None and os.environ.get("VIRTUAL_ENV"):
-        environment = Path(os.environ["VIRTUAL_ENV"])
+    environment = environment or _find_environment(directory)
     pip = ConfiguredIndexes("pip", _select_effective(read_pip_settings(environment)))
     uv = read_uv_indexes(directory)
     if not (pip.list_remote() and uv.list_remote()):
@@ -84,6 +83,15 @@ def choose_indexes(directory: Path, installer: Installer | None, environment: Pa
             "lock the packages, or name a requirements file with the line `--index-url URL`",
         )
     return uv if shutil.which("uv") else pip
+
+
+def _find_environment(directory: Path) -> Path | None:
+    """The project's environment need not be active."""
+    if os.environ.get("VIRTUAL_ENV"):
+        return Path(os.environ["VIRTUAL_ENV"])
+    directory = directory.resolve()
+    candidates = (top / name for top in (directory, *directory.parents) for name in (".venv", "venv"))
+    return next((path for path in candidates if os.path.isfile(path / "pyvenv.cfg")), None)
 
 
 def read_uv_indexes(directory: Path) -> ConfiguredIndexes:

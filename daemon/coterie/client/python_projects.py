@@ -24,6 +24,7 @@ from coterie.client.lock_files import (
     run_uv,
 )
 from coterie.client.package_indexes import ConfiguredIndexes, choose_indexes, read_uv_indexes
+from coterie.client.project_indexes import ProjectIndex, find_in_manifests
 from coterie.client.relocated_packages import Relocator
 from coterie.formats.generated_steps import NO_DEPENDENCIES
 from coterie.formats.package_sources import is_pypi
@@ -43,6 +44,8 @@ class Packages:
     indexes: ConfiguredIndexes | None = None
     lock: Table | None = None
     fingerprints: dict[str, dict[str, str]] = field(default_factory=dict[str, dict[str, str]])
+    project_indexes: Sequence[ProjectIndex] = ()
+    """Those that may have the packages which nothing binds to an origin."""
 
 
 def split_lines(text: str) -> list[str]:
@@ -53,11 +56,15 @@ def split_lines(text: str) -> list[str]:
 def read_list(lines: list[str], relocator: Relocator) -> Packages:
     """With hashes, it does not matter which index pip prefers."""
     directory = relocator.directory
-    indexes = choose_indexes(directory, "pip" if any(line.startswith(_OWN_INDEX) for line in lines) else None)
-    if indexes.needs_uv and "--no-index" not in lines and not any("--hash" in line for line in lines):
+    has_own_index = any(line.startswith(_OWN_INDEX) for line in lines)
+    has_hashes = any("--hash" in line for line in lines)
+    indexes = choose_indexes(directory, "pip" if has_own_index else None)
+    if indexes.needs_uv and "--no-index" not in lines and not has_hashes:
         lock = resolve_with_uv(lines, directory, "--python", sys.executable)
         return _use_lock(relocator.rewrite_lock(lock, directory, "the output of uv"), [], directory)
-    return Packages(lines, indexes)
+    return Packages(
+        lines, indexes, project_indexes=[] if has_own_index or has_hashes else [*find_in_manifests(directory)]
+    )
 
 
 def resolve_with_uv(lines: Sequence[str], directory: Path, *options: str) -> Table:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.client.lock_files import PROJECT_FILE, is_project_lock, is_pylock
+from coterie.client.project_indexes import find_in_lines, refuse_unused
 from coterie.client.python_projects import Packages, read_list, read_project, read_pylock, read_script, split_lines
 from coterie.client.relocated_packages import Relocator
 from coterie.formats.generated_steps import LOGIN_SECRET
@@ -50,6 +51,9 @@ def read_requirements(
     if not lines:
         return []
     passed = [option for option in LOCATIONS if name_variable(option) in variables]
+    if not passed:
+        configured = packages.indexes.list_remote() if packages.indexes else []
+        refuse_unused(packages.project_indexes, [*configured, *find_in_lines("\n".join(lines))])
     sources = PackageSources(packages.lock, passed=passed, fingerprints=packages.fingerprints)
     if packages.indexes is not None:
         settings = packages.indexes.prepare(tree, directory)

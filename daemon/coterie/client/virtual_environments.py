@@ -25,6 +25,7 @@ from coterie.client.lock_files import (
     read_toml,
 )
 from coterie.client.package_indexes import choose_indexes
+from coterie.client.project_indexes import find_in_lists, find_in_manifests
 from coterie.client.python_projects import Packages, resolve_with_uv
 from coterie.client.relocated_packages import Relocator
 from coterie.formats.generated_steps import NO_DEPENDENCIES
@@ -57,6 +58,7 @@ def read_environment(environment: Path, relocator: Relocator) -> Packages:
     versions = {name: package.version for name, package in indexed.items()}
     locked, hashed = _take_locked(project, versions)
     pins = [f"{name}=={version}" for name, version in versions.items()]
+    named = [*find_in_lists(project), *find_in_manifests(project, is_locked=bool(find_locks(project)))] if pins else []
     if pins and indexes.needs_uv:
         locked += resolve_with_uv(pins, project, NO_DEPENDENCIES, "--python", str(environment.resolve()))["packages"]
         pins = []
@@ -70,6 +72,7 @@ def read_environment(environment: Path, relocator: Relocator) -> Packages:
             for name, package in sorted(indexed.items())
             if name not in _PATCHED and name_build(package) and package.read_text("RECORD")
         },
+        named,
     )
 
 

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain
 from threading import Lock
 from typing import Final
+from urllib.parse import unquote
 
 from ahocorasick_rs import AhoCorasick
 
@@ -47,6 +48,7 @@ _RESET_COLOR: Final = "\x1b[0m"
 _INVISIBLE: Final = re.compile(f"{TERMINAL_CONTROLS}|{BIDI_CONTROLS}")
 _CONTROL: Final = re.compile(CONTROL_CHARACTERS)
 _UNFINISHED_SEQUENCE: Final = re.compile(r"\x1b\[[0-?]*[ -/]*\Z")
+_URL_WITH_PASSWORD: Final = re.compile(r"(\w{1,32}://[^/:\s]*:)([^/\s]{8,})(@\S*)")
 _BRACKETS: Final = re.compile(r"[{}\[\]()]{0,2},?")
 
 Range = tuple[int, int]
@@ -256,18 +258,25 @@ def _is_chance(text: str, start: int, end: int) -> bool:
 
 
 def _iter_variants(value: str) -> Iterator[str]:
-    """Yield the value, its stripped form and its stripped lines, each with and without invisible characters.
+    """Yield the value, its stripped form, lines and passwords, each with and without invisible characters.
 
     Lines with only brackets, as in a JSON service account key, are skipped. They reveal nothing, and masking them would
     affect every JSON object in the log and in the outputs.
     """
     seen: set[str] = set()
     lines = (line for line in map(str.strip, value.splitlines()) if not _BRACKETS.fullmatch(line))
-    for line in chain((value, value.strip()), lines):
+    for line in chain((value, value.strip()), lines, _iter_passwords(value)):
         for part in (line, _INVISIBLE.sub("", line)):
             if part.strip() and part not in seen:
                 seen.add(part)
                 yield part
+
+
+def _iter_passwords(value: str) -> Iterator[str]:
+    """Programs print the parts of a URL. In `postgres://postgres:postgres@db`, the password is only a usual word."""
+    for before, password, after in _URL_WITH_PASSWORD.findall(value) if "://" in value else ():
+        if password not in f"{before} {after}":
+            yield from (password, unquote(password))
 
 
 class _VisibleText:

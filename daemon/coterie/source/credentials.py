@@ -1,4 +1,4 @@
-"""Recognizes files of credentials by their names, and private keys by their content."""
+"""Recognizes files of credentials by their names, and private keys and the logins of indexes by their content."""
 
 import os
 import re
@@ -11,7 +11,7 @@ _DOTENV: Final = re.compile(r"\.env(rc)?([^a-z].*)?|.+\.env", re.DOTALL)
 _EXAMPLE: Final = re.compile(r"(.*[._-])?(example|sample|template|tmpl|tpl|dist)(\.env)?")
 _USUAL_NAME: Final = re.compile(
     r"[._]netrc|\.(npmrc|pypirc|pgpass|git-credentials|s3cfg|vault-token)|credentials\.json|client_secret.*\.json"
-    r"|secrets\.toml|id_(rsa|dsa|ecdsa|ed25519)(_sk)?|.+\.(p12|pfx|jks)"
+    r"|secrets\.toml|\.dev\.vars|id_(rsa|dsa|ecdsa|ed25519)(_sk)?|.+\.(p12|pfx|jks)"
 )
 _USUAL_PLACE: Final = re.compile(r"(^|/)\.((aws|ssh|gnupg|kube)/|docker/config\.json$)")
 _PRIVATE_KEY: Final = re.compile(
@@ -19,6 +19,9 @@ _PRIVATE_KEY: Final = re.compile(
 )
 """In JSON, the line ends are escaped. A program that only mentions the header has no key after it."""
 _OTHER_PRIVATE_KEY: Final = re.compile(rb"(#.*\n)*+(PuTTY-User-Key-File-|AGE-SECRET-KEY-1)")
+UV_SETTINGS: Final = "uv.toml"
+_INSTALLER_SETTINGS: Final = tuple(f"/{name}" for name in (UV_SETTINGS, "pip.conf", "pip.ini", ".condarc"))
+_LOGIN: Final = re.compile(rb"https?://[^/\s]+@")
 
 
 def has_credentials_name(name: str) -> bool:
@@ -30,7 +33,7 @@ def has_credentials_name(name: str) -> bool:
     return bool(_USUAL_NAME.fullmatch(last_part) or _USUAL_PLACE.search(name))
 
 
-def has_private_key(path: str) -> bool:
+def has_credentials(path: str) -> bool:
     """Follow no link. A file that cannot be read cannot be sent either."""
     try:
         if not stat.S_ISREG(os.lstat(path).st_mode):
@@ -39,4 +42,6 @@ def has_private_key(path: str) -> bool:
             start = file.read(KEY_SEARCH_BYTES)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False
+    if path.endswith(_INSTALLER_SETTINGS) and _LOGIN.search(start):
+        return True
     return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start))

@@ -172,6 +172,8 @@ class MissingFiles:
         remedy = f"add {self._format_option('secret-file' if secrets else 'include', patterns)}"
         if credentials:
             reason = "files of secrets and credentials do not travel"
+            if os.path.islink(self._root / names[0]):
+                reason = f"that leads to {selection.to_item(selection.resolve(names[0]))}, and {reason}"
         elif untracked:
             reason = "with --branch, untracked files do not travel"
             remedy = f"run `git add {shlex.join(patterns)}`; to keep that out of the branches, {remedy}"

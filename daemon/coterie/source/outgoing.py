@@ -16,7 +16,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from coterie.source.credentials import has_credentials_name, has_private_key
+from coterie.source.credentials import has_credentials, has_credentials_name
 from coterie.source.data_directories import DataDirectories
 from coterie.source.exclusions import parse_exclusion
 from coterie.source.git.committed_files import CommittedFiles
@@ -134,7 +134,7 @@ class Outgoing:
     def select_credentials(self, untracked: Collection[str]) -> set[str]:
         """Return those of the `untracked` files that have credentials, such as the target of a link `.env.local`."""
         named = set(filter(has_credentials_name, untracked))
-        keys = {name for name in untracked if name in named or has_private_key(f"{self.root}/{name}")}
+        keys = {name for name in untracked if name in named or has_credentials(f"{self.root}/{name}")}
         return keys | set(map(self.resolve, named)).intersection(untracked)
 
     def resolve(self, name: str) -> str:

@@ -8,6 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from coterie.source.attributes import Attributes
+from coterie.source.credentials import UV_SETTINGS
 from coterie.source.extraction import stays_inside
 from coterie.source.home_directories import contains_home
 from coterie.source.outgoing import Outgoing
@@ -127,7 +128,14 @@ class Selection(Outgoing):
         # A link among the parents of another file would stand where its directory must be.
         names -= list_parents((*added, *removed))
         unchecked = names.difference(added, self.substitutes)
-        return (names - unchecked).union(added, self.withhold_credentials(unchecked))
+        allowed = self.withhold_credentials(unchecked)
+        for name in unchecked.difference(allowed):
+            if os.path.basename(name) == UV_SETTINGS:  # without it, uv would take the packages from PyPI
+                raise UserError(
+                    f"{self.to_item(name)} has the login for an index, which every machine could read",
+                    "remove the login from it, and pass that as a secret; if the job runs no uv, exclude the file",
+                )
+        return (names - unchecked).union(added, allowed)
 
     def pack(self, tar: Path, names: Collection[str], added: Iterable[str], bytes_max: int = BYTES_MAX) -> PackResult:
         """An `added` link travels as a copy if it would lead nowhere. The result's `skipped` has the withheld files."""

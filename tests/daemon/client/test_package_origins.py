@@ -184,6 +184,34 @@ def test_an_environment_gets_its_own_code_or_nothing(pip_team) -> None:
     assert pip_team.install(pip_team.read(".venv", PIP_INDEX_URL=pip_team.indexes.url("private"))) == "private 1.0"
 
 
+def test_a_list_uses_the_index_of_an_environment_that_is_not_active(pip_team, monkeypatch) -> None:
+    monkeypatch.delenv("VIRTUAL_ENV", raising=False)
+    monkeypatch.delenv("PIP_CONFIG_FILE", raising=False)
+    venv.create(pip_team.tree / ".venv")
+    pip_team.write(".venv/pip.conf", f"[global]\nindex-url={pip_team.indexes.url('private')}\n")
+    assert pip_team.install(pip_team.read(["teamlib"])) == "private 1.0"
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "requirements"),
+    [
+        ("requirements.txt", "--index-url {}\nteamlib\n", ".venv"),
+        ("Pipfile", '[[source]]\nurl = "{}"\n', ".venv"),
+        ("pyproject.toml", '[[tool.poetry.source]]\nurl = "{}"\n', ".venv"),
+        ("pyproject.toml", '[[tool.poetry.source]]\nurl = "{}"\n', ["teamlib"]),
+    ],
+)
+def test_an_index_that_only_the_project_names_is_not_ignored(pip_team, name: str, text: str, requirements) -> None:
+    url = pip_team.indexes.url("private")
+    pip_team.create_environment("private")
+    pip_team.write(name, text.format(url))
+    with pytest.raises(UserError, match=f"{name} names the index"):
+        pip_team.read(requirements)
+    passed = read_requirements(requirements, pip_team.tree, variables=["PIP_INDEX_URL"])
+    assert pip_team.install(passed, PIP_INDEX_URL=url) == "private 1.0"
+    assert pip_team.read(requirements, PIP_INDEX_URL=url)
+
+
 def test_an_environment_of_poetry_takes_the_index_from_its_lock(pip_team) -> None:
     wheel = pip_team.indexes.publish("private", "teamlib")
     pip_team.create_environment("private")

@@ -99,3 +99,9 @@ def test_the_secrets_of_a_run_do_not_pass_for_the_key_of_a_file() -> None:
     sealed = seal({"": {"key": "hidden-value"}}, BOB.peer_id, [ANN.peer_id], bytes(RANDOM_BYTES))
     with pytest.raises(BadMessage):
         open_key_untrusted(sealed, partial(open_sealed_untrusted, key=ANN))
+
+
+def test_the_password_of_a_url_is_found_by_itself_unless_the_url_repeats_it() -> None:
+    finder = SecretFinder({"DB": "postgres://u:long%21password@db/x", "LOCAL": "postgres://postgres:postgres@db/x"})
+    assert finder.find_in_text("password=long!password") == "DB"
+    assert finder.find_in_text("psql -U postgres") == ""

@@ -27,6 +27,7 @@ KEY = f"-----BEGIN OPENSSH PRIVATE KEY-----\n{MARK}\n-----END OPENSSH PRIVATE KE
 NAMES = (".env", ".env.local", ".env.production", ".envrc", "prod.env", "id_rsa", ".netrc", ".npmrc", "a.p12")
 CREDENTIALS = {
     **dict.fromkeys((*NAMES, "credentials.json", ".aws/credentials", ".docker/config.json"), MARK),
+    "pip.conf": f"[global]\nindex-url = https://me:{MARK}@pypi.example.org/simple\n",
     "deploy": KEY,
     "server.pem": f"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n{KEY}",
     "account-1234.json": json.dumps({"private_key": KEY}),
@@ -202,3 +203,20 @@ def test_exclusions_filter_items(project, capsys, directory: str, pattern: str, 
     assert list_items(f"--each-file {directory} --exclude '{pattern}' cat") == {item}
     assert "warning" not in capsys.readouterr().err
     assert "matches no file" in refuse(f"--each-file {directory}/old/b --exclude b cat").message
+
+
+def test_the_login_of_an_index_neither_travels_nor_is_dropped_with_its_index(any_project) -> None:
+    Path("uv.toml").write_text(f'index-url = "https://me:{MARK}@pypi.example.org"')
+    assert "uv.toml has the login" in refuse("true").message
+    submit("--exclude uv.toml true")
+    assert "uv.toml" not in list_sent()
+    Path("uv.toml").write_text('index-url = "https://pypi.example.org"')
+    assert "has the login" in refuse(f"--env PIP_INDEX_URL=https://me:{MARK}@pypi.example.org true").message
+    submit("true")
+    assert "uv.toml" in list_sent()
+
+
+def test_the_refusal_of_a_link_names_the_credentials_behind_it() -> None:
+    Path(".env.local").write_text(MARK)
+    Path("settings").symlink_to(".env.local")
+    assert "leads to .env.local" in refuse("cat settings").message

@@ -36,6 +36,7 @@ from coterie.features.exec.send.standard_input import has_unsent_input, upload_s
 from coterie.features.exec.send.tree import LocalTree, append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.features.exec.send.workflow import WorkflowBuilder
+from coterie.formats.checked_secrets import refuse_index_logins
 from coterie.formats.generated_steps import name_project
 from coterie.formats.submitter import Submitter
 from coterie.source.attributes import ATTRIBUTES_ARTIFACT, ATTRIBUTES_FILE
@@ -103,6 +104,7 @@ class Submission:
         if options.host_rate:
             warn_about_missing_hosts(self.items)
         self._env = read_environment(options.env, options.env_file)
+        refuse_index_logins(self._env)
         self._checks = _check_secrets(client, options, self.items, self._env)
         secrets = self._checks.secrets if self._checks else None
         self._secret_fields = secrets.request_fields if secrets else {}

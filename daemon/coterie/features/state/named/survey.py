@@ -9,6 +9,7 @@ from coterie.features.state.named.record import Revision, Version
 from coterie.formats.humanize import format_names
 from coterie_protocols.errors import TryLater
 from coterie_protocols.names import PeerId
+from coterie_protocols.privileges import explain_missing_privilege
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.named_state.addresses import Address
 
@@ -61,6 +62,8 @@ class Survey:
 
     def find_problem(self) -> str:
         """Return why a job could not get the newest version, with the remedy, or ""."""
+        if self.replica.members.lacks_privilege(self.replica.me, "state"):  # the others have told it nothing
+            return f"this machine {explain_missing_privilege('state')}"
         try:
             if newest := self.find_newest():
                 self.require_holders(newest)

@@ -1,0 +1,57 @@
+"""Finds the indexes that a project names in files which neither pip nor uv reads by itself.
+
+The caller may have installed from one of them. Without it, a machine would run a public package of the same name.
+"""
+
+import re
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from typing import Final
+
+from coterie.client.lock_files import PROJECT_FILE, TOML_BYTES_MAX, get_table, read_project_file, read_toml
+from coterie.formats.package_sources import is_pypi, is_remote, remove_logins
+from coterie.system.input_files import decode_text, read_input_file
+from coterie_protocols.errors import UserError
+
+_INDEX_LINE: Final = re.compile(r"""^\s*(?:-i|--index-url|--extra-index-url)[= \t]*["']?([^\s"']+)""", re.MULTILINE)
+_LIST_PATTERNS: Final = ("requirements*.txt", "requirements*.in", "requirements/*.txt")
+
+ProjectIndex = tuple[Path, str]
+
+
+def find_in_lines(text: str) -> list[str]:
+    return _INDEX_LINE.findall(text)
+
+
+def find_in_lists(project: Path) -> Iterator[ProjectIndex]:
+    for path in sorted(path for pattern in _LIST_PATTERNS for path in project.glob(pattern) if path.is_file()):
+        text = decode_text(read_input_file(path, TOML_BYTES_MAX, "move it out of the project"), "replace")
+        yield from ((path, url) for url in find_in_lines(text))
+
+
+def find_in_manifests(project: Path, *, is_locked: bool = False) -> Iterator[ProjectIndex]:
+    """A lock has the sources of its project. A source that is `explicit` serves only the packages that name it."""
+    tables = {project / "Pipfile": [read_toml(project / "Pipfile")]} if (project / "Pipfile").is_file() else {}
+    if not is_locked:
+        document = read_project_file(project)
+        tables[project / PROJECT_FILE] = [get_table(document, "tool", tool) for tool in ("poetry", "pdm")]
+    for path, parts in tables.items():
+        for source in (source for part in parts for source in part.get("source", ()) if isinstance(source, dict)):
+            if source.get("priority") != "explicit":
+                yield path, str(source.get("url", ""))
+
+
+def refuse_unused(named: Iterable[ProjectIndex], used: Iterable[str]) -> None:
+    """Raise UserError."""
+    known = set(map(_normalize, used))
+    for path, url in named:
+        if is_remote(url) and not is_pypi(url) and _normalize(url) not in known:
+            raise UserError(
+                f"{path} names the index {remove_logins(url)}, which the machines would not use",
+                "use a lock file or a requirements file that names that index; or give the job the index that has "
+                "your packages, as with --env PIP_INDEX_URL=URL",
+            )
+
+
+def _normalize(url: str) -> str:
+    return remove_logins(url).rstrip("/")
