@@ -188,6 +188,12 @@ def test_the_advice_makes_the_command_succeed(user, items, script, option) -> No
     user.run(*items, *shlex.split(option), *command)
 
 
+@on("bwrap")
+def test_the_directory_of_the_inputs_is_not_advised_as_the_output(user) -> None:
+    user.write("in/a.txt", "text")
+    assert "--output in" not in user.run("--each-file", "in/*.txt", "--", "gzip", "-k", "{}", code=LEFT)[1]
+
+
 def test_by_products_and_files_that_are_written_again_fail_nothing(user) -> None:
     script = """
         mkdir -p .cache node_modules/x src/__pycache__ x.egg-info env/bin ~/.config; touch env/pyvenv.cfg env/bin/python

@@ -176,6 +176,8 @@ def test_it_reads_nothing_of_the_past(past: Past, tmp_path: Path) -> None:
         assert "private-x" not in result.stdout
         assert "is temporary" in result.stderr, arguments
     assert not (tmp_path / "copy" / "file").exists()
+    listing = past.spot.run_command("state", "list")
+    assert "is temporary" in listing.stdout + listing.stderr
 
 
 def test_it_runs_commands_lists_and_maps(past: Past) -> None:

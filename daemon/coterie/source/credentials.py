@@ -15,10 +15,10 @@ _USUAL_NAME: Final = re.compile(
 )
 _USUAL_PLACE: Final = re.compile(r"(^|/)\.((aws|ssh|gnupg|kube)/|docker/config\.json$)")
 _PRIVATE_KEY: Final = re.compile(
-    rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----(\r?\n|\\[rn])(\s|\\[rn])*+[A-Za-z0-9]"
+    rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----(\r?\n|\\[rn])(\s|\\[rn])*[A-Za-z0-9]"
 )
 """In JSON, the line ends are escaped. A program that only mentions the header has no key after it."""
-_OTHER_PRIVATE_KEY: Final = re.compile(rb"(#.*\n)*+(PuTTY-User-Key-File-|AGE-SECRET-KEY-1)")
+_OTHER_PRIVATE_KEY: Final = re.compile(rb"(#.*\n)*(PuTTY-User-Key-File-|AGE-SECRET-KEY-1)")
 UV_SETTINGS: Final = "uv.toml"
 _INSTALLER_SETTINGS: Final = tuple(f"/{name}" for name in (UV_SETTINGS, "pip.conf", "pip.ini", ".condarc"))
 _LOGIN: Final = re.compile(rb"https?://[^/\s]+@")

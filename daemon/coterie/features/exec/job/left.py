@@ -29,8 +29,10 @@ class LeftReport(NamedTuple):
     """Takes the place of the error if the files fail nothing."""
 
 
-def keep(left: Left, scan: "Scan", invocation: Invocation, set_up: SetUp, *, is_list: bool) -> LeftReport:
-    """Add the files to `scan`."""
+def keep(
+    left: Left, scan: "Scan", invocation: Invocation, set_up: SetUp, *, is_list: bool, input_name: str = ""
+) -> LeftReport:
+    """Add the files to `scan`. `input_name` is that of the item's file in the tree."""
     for file in left.files:
         scan.add_left(file.name, file.path)
     if not left.files:
@@ -39,7 +41,7 @@ def keep(left: Left, scan: "Scan", invocation: Invocation, set_up: SetUp, *, is_
         return LeftReport(
             notice=f"kept, but not delivered: {format_names(left.files)}; use `coterie output --left DIR`"
         )
-    remedies = _list_remedies(left.failing, invocation, set_up, is_list=is_list)
+    remedies = _list_remedies(left.failing, invocation, set_up, input_name, is_list=is_list)
     advice = f"to get them, {', or '.join(remedies)}; " if remedies else ""
     patterns = suggest_patterns(left.failing)
     discard = " ".join(f"--discard {pattern}" for pattern in patterns[:OPTIONS_MAX])
@@ -47,14 +49,17 @@ def keep(left: Left, scan: "Scan", invocation: Invocation, set_up: SetUp, *, is_
     return LeftReport(f"the command changed files that do not come back: {format_names(left.failing)}", advice)
 
 
-def _list_remedies(files: list[LeftFile], invocation: Invocation, set_up: SetUp, *, is_list: bool) -> list[str]:
+def _list_remedies(
+    files: list[LeftFile], invocation: Invocation, set_up: SetUp, input_name: str, *, is_list: bool
+) -> list[str]:
     if any(file.is_outside for file in files):
         return ["write them to a directory in the project, and name that with --output"]
     remedies: list[str] = []
     directories = dict.fromkeys(file.shown.partition("/")[0] for file in files)
     are_plain = all(("/" in file.shown or file.path.is_dir()) and not file.path.is_symlink() for file in files)
     fits = (_may_be_output(name, invocation, set_up, is_list=is_list) for name in directories)
-    if are_plain and len(directories) <= OPTIONS_MAX and all(fits):
+    hides_input = any(input_name.startswith(f"{Path(invocation.directory, name)}/") for name in directories)
+    if are_plain and len(directories) <= OPTIONS_MAX and all(fits) and not hides_input:
         remedies.append("add " + _format_options("output", directories))
     if invocation.may_apply or invocation.is_applied:
         ignored = [file for file in files if file.is_ignored or invocation.is_applied]

@@ -109,7 +109,7 @@ class ItemFiles:
         if not has_succeeded:
             return scan, LeftReport()
         left = finder.find(self.place, changed, self._temporary_files)
-        return scan, keep(left, scan, self._invocation, set_up, is_list=True)
+        return scan, keep(left, scan, self._invocation, set_up, is_list=True, input_name=self._input)
 
     def _list_changed(self) -> set[str]:
         """A separate input is new to the tree, and so can its directories be, but the try has not made them."""
