@@ -120,6 +120,14 @@ def test_a_server_from_the_set_up_sees_the_files_of_each_try(user) -> None:
     assert "one item at a time" in stderr
 
 
+def test_a_log_that_a_server_opens_late_belongs_to_the_set_up(user) -> None:
+    setup = (
+        'mkdir run; mkfifo run/go run/up; (read -r _ <run/go; exec >server.log; sh -c "echo >run/up"; exec sleep 600) &'
+    )
+    script = "[ -e server.log ] || { echo >run/go; read -r _ <run/up; }"
+    run_list(user, f"--setup '{setup}' --jobs 1 --timeout 60", script)
+
+
 @pytest.mark.parametrize("start", ["sleep 600", "setsid sleep 600", "setsid sh -c 'sleep 600 & wait'"])
 def test_the_processes_of_a_try_end_with_it(user, start) -> None:
     script = f"""
