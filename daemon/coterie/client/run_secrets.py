@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from coterie.client.calls.client import Client
 from coterie.formats.checked_secrets import CHECKED_FILE_BYTES_MAX, CHECKED_VARIABLE, CheckedSecrets
@@ -15,6 +15,9 @@ from coterie.formats.file_archive import escape_name
 from coterie.formats.secret_finder import WINDOW_BYTES, SecretFinder, iter_texts
 from coterie.source.git.git_command import GIT_S_MAX, query_git
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import SecretSearchDocument
 
 _BATCH_TEXTS_MAX: Final = 10_000
 
@@ -103,7 +106,7 @@ class RunSecrets:
     def _search_stored(self, names: list[str], batch: list[tuple[Input, str]]) -> Iterator[tuple[Input, str]]:
         while batch:
             body = {"names": names, "repositories": self.repositories, "texts": [text for _, text in batch]}
-            found = self.client.post("/v1/exec/secret-search", body)
+            found: SecretSearchDocument = self.client.post("/v1/exec/secret-search", body)
             if not found["secret"]:
                 return
             yield batch[found["index"]][0], found["secret"]

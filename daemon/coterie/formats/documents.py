@@ -1439,4 +1439,10 @@ class StateProblemsDocument(TypedDict):
     schema: Literal["coterie.state-problems/1"]
 
 
+class SecretSearchDocument(TypedDict):
+    secret: str
+    index: int
+    schema: Literal["coterie.secret-search/1"]
+
+
 RunOrExecutionDocument = RunDocument | ExecutionDocument

@@ -71,3 +71,12 @@ class EnvironmentsView:
 
     environments: tuple[EnvironmentView, ...]
     schema: Literal["coterie.environments/1"] = "coterie.environments/1"
+
+
+@dataclass(frozen=True, slots=True)
+class SecretSearchView:
+    """The name of the first secret that was found, if any, and the index of its text."""
+
+    secret: str = ""
+    index: int = 0
+    schema: Literal["coterie.secret-search/1"] = "coterie.secret-search/1"

@@ -6,6 +6,11 @@ Do not edit: `make generate` writes this file from the views that the routes ret
 from typing import Literal, TypedDict
 
 
+class ResultKeyDocument(TypedDict):
+    key: str
+    schema: Literal["coterie.result-key/1"]
+
+
 class ExecLimitsDocument(TypedDict):
     blob_bytes_max: int
     keep_days: float | None

@@ -8,6 +8,7 @@ import trio
 from pydantic import BaseModel, ConfigDict, Field
 
 from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.views import SecretSearchView
 from coterie.features.host import FeatureHost
 from coterie.formats.sealed_files import SEALED_KEY_CHARS_MAX, open_key_untrusted
 from coterie.formats.secret_finder import SECRET_CHARS_MIN, SecretFinder
@@ -21,15 +22,6 @@ class SecretSearchBody(BaseModel):
     names: list[str]
     repositories: list[str]
     texts: list[str]
-
-
-@dataclass(frozen=True, slots=True)
-class SecretSearchView:
-    """The name of the first secret that was found, if any, and the index of its text."""
-
-    secret: str = ""
-    index: int = 0
-    schema: Literal["coterie.secret-search/1"] = "coterie.secret-search/1"
 
 
 class SealedKeyBody(BaseModel):

@@ -1,4 +1,4 @@
-"""Finds the jobs that name a secret, and that therefore must not start after a job that had no machine.
+"""A job that names a secret must not start after a job that had no machine.
 
 The machine that claims such a job decides this, and records it as the job's result. Release 0.7.0 would start it.
 """
@@ -12,15 +12,9 @@ from coterie_protocols.scheduling.authority.approval import get_gate
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.planning.run_options import lacks_platform
 from coterie_protocols.workflow.planning.task_specs import WHOLE_RUN
-from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage, find_secrets_by_job
+from coterie_protocols.workflow.secrets.jobs_with_secrets import list_jobs_with_secrets
+from coterie_protocols.workflow.secrets.secret_usage import find_secret_usage
 from coterie_protocols.workflow.secrets.secret_validation import list_token_names
-
-
-def list_jobs_with_secrets(submission: Submission) -> set[str]:
-    """Return the keys of the jobs that name a secret other than their token, or whose workflow's `env` does."""
-    tokens = list_token_names(submission.git.host_type)
-    by_job = find_secrets_by_job(submission.files.get(submission.plan.file, ""))
-    return {job for job, secrets in by_job.items() if secrets - tokens}
 
 
 def reserve_withheld_tasks(

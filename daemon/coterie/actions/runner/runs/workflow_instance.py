@@ -18,8 +18,8 @@ from coterie_protocols.workflow.authority.job_access import (
 )
 from coterie_protocols.workflow.authority.job_authority import get_planned_authority
 from coterie_protocols.workflow.authority.token_permissions import DEFAULT_PERMISSIONS, Permissions, resolve_permissions
-from coterie_protocols.workflow.authority.withheld_jobs import list_jobs_with_secrets
 from coterie_protocols.workflow.model import Concurrency, PlannedJob, Submission
+from coterie_protocols.workflow.secrets.jobs_with_secrets import list_jobs_with_secrets
 from coterie_protocols.workflow.secrets.secret_usage import ScopedValues, resolve_for_environment
 
 Order = tuple[int, ...]

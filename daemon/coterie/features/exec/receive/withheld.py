@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO
+from typing import IO, TYPE_CHECKING
 from zipfile import ZipFile
 
 from coterie.client.calls.client import Client
@@ -17,14 +17,22 @@ from coterie.formats.file_archive import FILES_DIR, LEFT_DIR, LEFT_PREFIX, FileE
 from coterie.formats.result_guard import ADDED_MEMBER, STDOUT_MEMBER
 from coterie.formats.sealed_files import open_file_untrusted
 
+if TYPE_CHECKING:
+    from coterie.features.exec.documents import ResultKeyDocument
+
 
 def iter_withheld_files(client: Client, sealed: IO[bytes], scratch: Path) -> Iterator[tuple[FileEntry, IO[bytes]]]:
     """Yield `stdout`, `added` and `change.patch` unless they are empty, and the files below `files` and `left`.
 
     Raise UserError, BadMessage or OSError, or as a damaged zip does.
     """
+
+    def open_key(line: str) -> str:
+        opened: ResultKeyDocument = client.post("/v1/exec/result-key", {"sealed": line})
+        return opened["key"]
+
     with TemporaryFile(dir=scratch) as plain:
-        open_file_untrusted(sealed, plain, lambda line: client.post("/v1/exec/result-key", {"sealed": line})["key"])
+        open_file_untrusted(sealed, plain, open_key)
         with ZipFile(plain) as archive:
             for info in map(archive.getinfo, (STDOUT_MEMBER, ADDED_MEMBER)):
                 if info.file_size:
