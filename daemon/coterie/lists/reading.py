@@ -61,6 +61,12 @@ class ListReader:
         self.header: dict[str, Any] = {"total": 0, "done": 0, "failed": 0, "is_last": False, "is_final": False}
         """Of the last page that was not empty."""
         self.total = 0
+        self.opened: frozenset[str] | None = None
+        """The files of the source tree that were opened for the results so far, or None if any of them can have been.
+
+        It means nothing until `read` has returned a result. From then on, it only grows or becomes None, and it is
+        the same object while it has not changed.
+        """
 
     @property
     def has_ended(self) -> bool:

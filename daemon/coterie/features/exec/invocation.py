@@ -76,6 +76,8 @@ class Invocation(NamedTuple):
     """With `--apply`, patterns relative to the source tree for the new files that return even if Git ignores them."""
     has_unsent_input: bool = False
     """Whether the caller had standard input, which the command would miss if it read its own."""
+    is_observed: bool = False
+    """Whether a list reports which files of the source tree its set-up and its tries have opened."""
     version: int = VERSION
 
     @property

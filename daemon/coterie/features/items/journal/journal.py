@@ -67,6 +67,11 @@ class Journal:
     def __len__(self) -> int:
         return sum(segment.count for segment in self.manifest.segments) + len(self.tail)
 
+    @property
+    def opened(self) -> frozenset[str] | None:
+        """The files of the source tree that were opened for its records, or None if any of them can have been."""
+        return None
+
     def copy(self) -> "Journal":
         """Return a journal that later changes of this one do not affect."""
         manifest = self.manifest
