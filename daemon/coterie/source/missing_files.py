@@ -82,7 +82,7 @@ class MissingFiles:
                 name = os.path.relpath(path, self._root)
                 if is_within(name, [".."]):
                     self._refuse_outside(path, name, mention)
-                elif self._is_missing(name):
+                elif self._is_missing(name) or self._is_missing_output(name, mention):
                     missing.setdefault(name, mention)
         if missing:
             raise self._explain(missing)
@@ -135,6 +135,13 @@ class MissingFiles:
             return os.path.isfile(path)
         return any(not self._is_in_tree(file) and not self._is_exempt(file) for file in self._walk(name))
 
+    def _is_missing_output(self, name: str, mention: Mention) -> bool:
+        """A command can read the log to which `>>` appends. It then names that file, and no wildcard stands for it."""
+        selection = self._selection
+        if not selection.is_own_output(name) or name in selection.packed or self._is_left_out(name):
+            return False
+        return os.path.basename(mention.text) == os.path.basename(name) and os.path.getsize(self._root / name) > 0
+
     def _is_in_tree(self, name: str) -> bool:
         selection = self._selection
         return name in selection.packed and (name in selection.followed or not os.path.islink(f"{self._root}/{name}"))
@@ -147,6 +154,9 @@ class MissingFiles:
                 yield file
 
     def _is_exempt(self, name: str) -> bool:
+        return self._is_left_out(name) or self._selection.is_own_output(name)
+
+    def _is_left_out(self, name: str) -> bool:
         selection = self._selection
         if selection.is_excluded(name) or is_within(name, self._covered):
             return True
@@ -177,6 +187,8 @@ class MissingFiles:
         elif untracked:
             reason = "with --branch, untracked files do not travel"
             remedy = f"run `git add {shlex.join(patterns)}`; to keep that out of the branches, {remedy}"
+        elif selection.is_own_output(names[0]):
+            reason = "the command's own output does not travel"
         elif names[0] in self._inputs:
             reason = "an item gets only its own input file"
         else:

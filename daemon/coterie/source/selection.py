@@ -10,6 +10,7 @@ from pathlib import Path
 from coterie.source.attributes import Attributes
 from coterie.source.credentials import UV_SETTINGS
 from coterie.source.extraction import stays_inside
+from coterie.source.file_identity import FileIdentity, identify_file
 from coterie.source.home_directories import contains_home
 from coterie.source.outgoing import Outgoing
 from coterie.source.patterns import Patterns
@@ -32,6 +33,9 @@ class Selection(Outgoing):
     ) -> None:
         super().__init__(root, excluded, secret_files, included)
         self.omitted = list(omitted)
+        self.own_outputs: Collection[FileIdentity] = ()
+        """The files that the submitter writes, such as its standard output. They travel only if they are included."""
+        self._identities: dict[str, FileIdentity | None] = {}
         self.included_directories: list[str] = []
         self.unbranched: Collection[str] = ()
         """With `--branch`, the sources that stay behind because no branch would have them."""
@@ -46,6 +50,15 @@ class Selection(Outgoing):
 
     def contains(self, path: str) -> bool:
         return not is_within(os.path.relpath(path, self.root), [".."])
+
+    def identify(self, name: str) -> FileIdentity | None:
+        """Return None unless the name leads to a regular file. Only the first call for a name reads the disk."""
+        if name not in self._identities:
+            self._identities[name] = identify_file(f"{self.root}/{name}")
+        return self._identities[name]
+
+    def is_own_output(self, name: str) -> bool:
+        return bool(self.own_outputs) and self.identify(name) in self.own_outputs
 
     def is_private_or_output(self, path: str) -> bool:
         """Return whether a file never travels with the others, wherever it is."""
@@ -123,7 +136,7 @@ class Selection(Outgoing):
 
     def select(self, sources: Iterable[str], added: Collection[str], removed: Collection[str] = ()) -> set[str]:
         """Return the names to pack. The `removed` files travel separately, unless they are `added` too."""
-        names = {name for name in sources if not is_within(name, self.omitted)}
+        names = {name for name in sources if not is_within(name, self.omitted) and not self.is_own_output(name)}
         names.difference_update(self.select_excluded_files(names), self.unbranched, removed)
         # A link among the parents of another file would stand where its directory must be.
         names -= list_parents((*added, *removed))
@@ -156,7 +169,7 @@ class Selection(Outgoing):
 
 
 def build_no_match_error(option: str, pattern: str) -> UserError:
-    hint = "check the pattern; excluded files, and those in --output and --state directories, do not count"
+    hint = "check the pattern; excluded files, the command's own output, and --output and --state do not count"
     return UserError(f"{option} {pattern!r} matches no file", hint)
 
 

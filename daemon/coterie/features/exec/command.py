@@ -175,7 +175,7 @@ def exec_command(
     from coterie.features.exec.receive.outcome import DeliveryOptions
     from coterie.features.exec.session import Session
 
-    options = Options.parse(values)
+    options = Options.parse({**values, "failed": failed})
     if resume is None:
         options.check()
     elif any(value for name, value in values.items() if name not in ("outputs", "apply", "branch", "done")):

@@ -93,6 +93,7 @@ class Options:
     branch: str | None = None
     no_history: bool = False
     done: Path | None = None
+    failed: Path | None = None
     host_rate: float | None = None
     max_items: int | None = None
     take_over: bool = False

@@ -8,6 +8,7 @@ from coterie.features.exec.options import Options
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.send.items import Items, combine_items, name_columns, read_items, require_item_count
 from coterie.features.exec.send.lists.chunks import Chunks
+from coterie.features.exec.send.own_outputs import refuse_output_as_list
 from coterie.features.exec.send.template_checks import check_template
 from coterie.formats.humanize import truncate_to_line
 from coterie.lists.host_names import find_host
@@ -18,6 +19,7 @@ def select_items(options: Options, files: Iterable[str], scratch: Path) -> Items
     arguments = options.arguments
     if not options.has_items:
         return ()
+    refuse_output_as_list(options)
     if options.each_chunk is not None:
         check_template(Template(arguments, ItemKind.CHUNK))
         return Chunks(options.each_chunk, options.chunk_size, scratch)

@@ -69,7 +69,13 @@ class Submission:
         self._client = client
         self._options = options
         self._tree = LocalTree(
-            options.outputs, options.state, options.exclude, options.secret_file, options.done, options.include
+            options.outputs,
+            options.state,
+            options.exclude,
+            options.secret_file,
+            options.done,
+            options.include,
+            options.failed,
         )
         self._uploads = Uploads(client, self._tree, scratch)
         self._files = InputFiles(self._tree, options.each_file)

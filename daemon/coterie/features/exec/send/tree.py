@@ -4,13 +4,16 @@ import glob
 import io
 import os
 import shlex
+import sys
 import tarfile
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
+from functools import cached_property
 from pathlib import Path
 
 from coterie.cli.render.output import print_message
 from coterie.features.exec.local.delivery_log import read_deliveries
+from coterie.features.exec.send.own_outputs import identify_outputs, identify_stream
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.humanize import format_binary_size, format_count
 from coterie.source.git.git_command import find_source_root, run_git_if_repository
@@ -26,7 +29,8 @@ from coterie_protocols.errors import UserError, format_truncated_list
 class LocalTree(Selection):
     """The repository of the current directory, or else that directory.
 
-    The `outputs` and `state` directories and the `record` do not travel. The methods raise UserError or OSError.
+    The `outputs` and `state` directories do not travel. Neither do the `record`, the `failed` file and the files behind
+    standard output and standard error, unless they are included. The methods raise UserError or OSError.
     """
 
     def __init__(
@@ -37,6 +41,7 @@ class LocalTree(Selection):
         secret_files: Sequence[Path] = (),
         record: Path | None = None,
         included: Sequence[str] = (),
+        failed: Path | None = None,
     ) -> None:
         root = find_source_root(Path.cwd() / "command")
         if contains_home(root):
@@ -50,7 +55,34 @@ class LocalTree(Selection):
         self.excluded_inputs: set[str] = set()
         """The files that `--exclude` has taken out of `--each-file`."""
         if record is not None:
-            self.omitted += (os.path.relpath(path, root) for path in (record, record.resolve()))
+            self.omitted += {os.path.relpath(path, root) for path in (record, record.resolve())} - self.requested
+        self.own_outputs = identify_outputs(record, failed)
+        self._included_files: Collection[str] = ()
+        self._selections: dict[tuple[frozenset[str], frozenset[str]], set[str]] = {}
+
+    def match_included(self, optional: Collection[str] = ()) -> list[str]:
+        self._included_files = super().match_included(optional)
+        return self._included_files
+
+    @property
+    def own_files(self) -> set[str]:
+        """The names of the command's own outputs and of its standard input, among the sources and included files."""
+        identities = {*self.own_outputs, identify_stream(sys.__stdin__)} - {None}
+        return {name for name in (*self.sources, *self._included_files) if self.identify(name) in identities}
+
+    @cached_property
+    def _sources_without_records(self) -> set[str]:
+        return {name for name in self.sources if not (name.endswith(".done") and _is_record(self.root / name))}
+
+    def select_source(self, added: Collection[str], removed: Collection[str]) -> set[str]:
+        """Return the names that `pack_source` packs for the same arguments, apart from the `removed` ones that stay.
+
+        Nothing is printed, and a repeated call reads no file. `unbranched` and `substitutes` must be final.
+        """
+        key = frozenset(added), frozenset(removed)
+        if key not in self._selections:
+            self._selections[key] = self.select(self._sources_without_records.difference(removed), added, removed)
+        return set(self._selections[key])
 
     def select_optional(self, *, is_applied: bool) -> list[str]:
         """Return the patterns of `--include` that need not add a file to the source tree.
@@ -73,12 +105,10 @@ class LocalTree(Selection):
         the tree has room for all of them, and so do those that are `added`. Return the names of those that stay.
         """
         self._refuse_hidden_sources()
-        sources = set(self.sources)
         for pattern in self.find_unused_exclusions(self.excluded_inputs):
             print_message(f"warning: --exclude {pattern!r} matches no file")
-        sources -= {name for name in sources if name.endswith(".done") and _is_record(self.root / name)}
-        selected = self.select(sources, added, removed)
-        tracked = self.select(filter(self.is_tracked, sources.intersection(removed)), ())
+        selected = self.select_source(added, removed)
+        tracked = self.select(filter(self.is_tracked, self._sources_without_records.intersection(removed)), ())
         candidates = selected | tracked
         candidates -= {name for name in tracked - selected if not self.has_content(name, candidates)}
         if tracked and fits_in_source(self.root, candidates, bytes_max):

@@ -37,6 +37,7 @@ class InputFiles:
             items = {name: name for name in tree.match_files("--each-file", pattern)}
         else:
             items = self._match_outside(pattern, prefix)
+        items = {name: item for name, item in items.items() if not tree.is_own_output(name)}
         found = self._drop_excluded(items) if tree.has_exclusions else list(items)
         if not found:
             raise build_no_match_error("--each-file", pattern)
