@@ -211,6 +211,8 @@ def exec_command(
     help="Only fetch left files and withheld results, with a directory for each item.",
 )
 @click.option("--no-files", is_flag=True, help="Only print. Write no files, and deliver no changes.")
+@click.option("--new", is_flag=True, help="Read the finished runs of a name that --new has not delivered here.")
+@click.option("--skip", multiple=True, metavar="RUN", help="With --new, give up on this run's results.")
 @single_option("--since", callback=_parse_quantity, metavar="TIME", help="Read all runs of a name in this time: 7d.")
 @_done_option
 @_failed_option
@@ -229,6 +231,8 @@ def output_command(
     branch: str | None,
     left: Path | None,
     no_files: bool,
+    new: bool,
+    skip: tuple[str, ...],
     since: float | None,
     done: Path | None,
     failed: Path | None,
@@ -256,6 +260,11 @@ def output_command(
         raise UserError("--left can be combined only with --force", "get the rest of the run with a second command")
     if since is not None and (target is None or failed is not None):
         raise UserError("--since needs a name, and cannot be used with --failed", "for example: prices --since 7d")
+    if new and (target is None or any((left, no_files, since, failed))):
+        problem = "--new needs a name, and cannot be used with --left, --no-files, --since or --failed"
+        raise UserError(problem, "for example: coterie output prices --new")
+    if skip and not new:
+        raise UserError("--skip applies to --new", "add that, or omit it")
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
     _require_distinct(done, failed)
     with _open_scratch() as scratch, _open_done(done) as done_file:
@@ -265,6 +274,8 @@ def output_command(
         session = Session(_get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
         if left is not None:
             code = session.fetch_left(target, left)
+        elif new and target:
+            code = session.read_new(target, skip, follow=follow)
         elif since and target:
             code = session.read_since(target, since, follow=follow)
         else:

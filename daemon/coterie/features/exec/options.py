@@ -167,6 +167,11 @@ class Options:
             raise UserError("--chunk-size applies to --each-chunk", "add that, or omit it")
         if self.each_chunk and self.cron is not None:
             raise UserError("--each-chunk cannot be scheduled", "divide the file with `split`, and use --each-file")
+        if self.each_file and self.done and self.cron is not None:
+            raise UserError(
+                "a schedule has only today's files, so with --each-file and --done, later runs would have no items",
+                "omit --cron, and repeat the command on this machine, for example from its crontab",
+            )
         if self.change_option:
             self._check_changes()
         elif self.no_history:

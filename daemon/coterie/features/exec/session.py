@@ -4,7 +4,7 @@ import os
 import shlex
 import sys
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -39,6 +39,7 @@ from coterie_protocols.names import RUN_CHARS_SHOWN
 if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
     from coterie.features.exec.documents import ExecRunDocument
+    from coterie.features.exec.local.collection import Receipt
     from coterie.formats.documents import RunDocument
 
 INTERRUPTED: Final = 130
@@ -119,8 +120,8 @@ class Session:
         print_success(f"scheduled {name} with the current files; {outlook}")
         print_message(f"to start a run now: coterie trigger -w {name}")
         print_message(f"for its latest output: coterie output {name}")
-        print_message(f"for that of several runs: coterie output {name} --since 7d")
-        print_message(describe_retention(self.client))
+        print_message(f"for that of all runs, once each: coterie output {name} --new")
+        print_message(describe_retention(self.client, has_record=self.delivery.done is not None))
         print_message(f"to stop it: coterie unregister {name}")
         return 0
 
@@ -158,14 +159,20 @@ class Session:
         return fetch_left_files(self.client, run, directory, self.scratch, force=self.delivery.force)
 
     def read_since(self, name: str, since_s: float, *, follow: bool) -> int:
-        def read(found: "ExecRunDocument") -> int:
-            with TemporaryDirectory(dir=self.scratch) as scratch:
-                delivery = replace(self.delivery, shown=ShownOutput())
-                return replace(self, delivery=delivery, scratch=Path(scratch))._read_found(
-                    found, is_named=True, follow=follow
-                )
+        return read_since(self.client, name, since_s, partial(self._read_one_of_many, follow=follow))
 
-        return read_since(self.client, name, since_s, read)
+    def read_new(self, name: str, skipped: Sequence[str], *, follow: bool) -> int:
+        from coterie.features.exec.receive.new_runs import read_new
+
+        return read_new(self.client, name, skipped, self._read_one_of_many, follow=follow)
+
+    def _read_one_of_many(
+        self, found: "ExecRunDocument", receipt: "Receipt | None" = None, *, follow: bool = False
+    ) -> int:
+        with TemporaryDirectory(dir=self.scratch) as scratch:
+            delivery = replace(self.delivery, shown=ShownOutput(), receipt=receipt)
+            session = replace(self, delivery=delivery, scratch=Path(scratch))
+            return session._read_found(found, is_named=True, follow=follow)
 
     def _read_found(self, found: "ExecRunDocument", *, is_named: bool, follow: bool) -> int:
         run = self.client.run(found["run"])

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from coterie.cli.render.output import print_message
+from coterie.features.exec.local.durability import sync_files
 from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.features.exec.options import Options
 from coterie.features.items.done_record import DoneRecord, encode_line
@@ -129,7 +130,7 @@ class DoneFile:
         lines = b"".join(self._lines)
         self._lines.clear()
         if lines and stdout.make_durable():
-            _sync_files(self._written)
+            sync_files(self._written)
             self._append(lines + self._mark_output(stdout))
         self._written.clear()
 
@@ -138,15 +139,3 @@ def _list_named_files(arguments: Iterable[str]) -> list[str]:
     """A shell's script can name files too."""
     words = dict.fromkeys(word for argument in arguments for word in (argument, *argument.split()))
     return [word for word in words if os.path.isfile(word) and os.access(word, os.R_OK)]
-
-
-def _sync_files(paths: set[Path]) -> None:
-    for path in (*paths, *{path.parent for path in paths}):
-        try:
-            descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
-        except FileNotFoundError:  # the next program of a pipeline has taken it
-            continue
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)

@@ -17,11 +17,12 @@ UNFINISHED: Final = 75
 _DAY_S: Final = 86_400
 
 
-def describe_retention(client: Client) -> str:
+def describe_retention(client: Client, *, has_record: bool) -> str:
     limits: ExecLimitsDocument = client.get("/v1/exec/limits")
     days = limits.get("keep_days")
     duration = "without a time limit" if days is None else f"for {days:g} days"
-    return f"this machine keeps results {duration}, unless it needs their space"
+    retention = f"this machine keeps results {duration}, unless it needs their space"
+    return f"{retention}, but none expires before --new has delivered it" if has_record else retention
 
 
 def read_since(client: Client, name: str, since_s: float, read: "Callable[[ExecRunDocument], int]") -> int:

@@ -23,6 +23,7 @@ from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
+    from coterie.features.exec.local.collection import Receipt
     from coterie.features.exec.local.done_file import DoneFile
     from coterie.features.exec.receive.delivery import Delivery, Failure
     from coterie.features.exec.receive.local_files import DeliveryNotes, Notes
@@ -45,6 +46,8 @@ class DeliveryOptions:
     """What one command has printed while it ran, which its delivery must not repeat."""
     is_reading: bool = False
     """Whether the command is `coterie output`, which starts nothing."""
+    receipt: "Receipt | None" = None
+    """With `--new`, what has arrived of this run. It decides what is skipped, even if there is a `done` record."""
 
     @property
     def list_options(self) -> str:

@@ -44,12 +44,13 @@ class ListDelivery:
         destination = options.destination if options.writes_files else None
         self._files = LocalFiles(destination, options.force, self._changes, find_rival=self._find_rival)
         self._done = options.done
+        self._receipt = options.receipt
         self._current_item = ""
         self._awaiting_changes: list[tuple[Row, list[Path]]] = []
         """The items that count as done once their changes have been delivered."""
         self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
         self._outputs = OutputReader(self._source, scratch)
-        self._writer = ResultWriter(self._outputs, self._files, self._stdout, as_json=options.as_json)
+        self._writer = ResultWriter(self._outputs, self._files, self._stdout, run, as_json=options.as_json)
         self._display = Display(client, options.shown)
         self._failures = FailureReport(run, options.format_retry(run))
         self._is_interrupted = False
@@ -104,6 +105,13 @@ class ListDelivery:
             self._stdout.flush()
             if self._done is not None:
                 self._done.commit(self._stdout)
+            if self._receipt is not None:
+                self._receipt.commit(self._stdout)
+
+    def _was_delivered(self, row: Row) -> bool:
+        if self._receipt is not None:  # the record may have the item from another run
+            return self._receipt.has_delivered(row)
+        return self._done is not None and self._done.record.has_result(row, self._options.first_run)
 
     def _write(self, record: Record) -> None:
         row = record.row
@@ -111,16 +119,21 @@ class ListDelivery:
             self._added.write(json.dumps([row.added_start, row.added]).encode() + b"\n")
         if self._done is not None and not row.key:
             raise UserError("--done applies only to a run that was started with it", "omit it")
-        if self._done is not None and self._done.record.has_result(row, self._options.first_run):
+        if self._was_delivered(row):
             return
         self._current_item = row.item
         failure_count = self._files.notes.failure_count
-        names = self._writer.write(record)
+        names = self._writer.write(record, prints=self._receipt is None or not self._receipt.has_printed(row))
         self._changes.add_result(_describe_result(row))
-        if self._done is None or self._files.notes.failure_count > failure_count:
+        if self._done is None and self._receipt is None:
             return
         self._stdout.flush()  # a kill must not find a part of the item in the buffer
         files = [Path(self._options.destination.directory, name) for name in names]
+        has_files = self._files.notes.failure_count == failure_count
+        if self._receipt is not None:
+            self._receipt.add(row, files, has_files=has_files and not self._changes.has_change(row.number))
+        if self._done is None or not has_files:
+            return
         if self._changes.has_change(row.number):
             self._awaiting_changes.append((row, files))
         else:
@@ -128,6 +141,8 @@ class ListDelivery:
 
     def _find_rival(self, path: Path) -> str:
         writer = self._done.record.writers.get(self._done.name_file(path), "") if self._done is not None else ""
+        if not writer and self._receipt is not None:
+            writer = self._receipt.find_writer(path)
         return "" if writer == self._current_item else writer
 
     def _deliver_changes(self) -> bool:
@@ -172,6 +187,8 @@ class ListDelivery:
         self._reader.require_unchanged(f"discard this output, and read it again: {format_output(self._run)}")
         if run["status"] == "success" and (unfinished or order is None):
             raise UserError("the run's output is incomplete", f"run it again: coterie rerun {self._run}")
+        if self._receipt is not None:
+            self._receipt.commit(self._stdout, is_complete=has_all_files)
         is_success = run["status"] == "success" and has_all_files
         if is_success:
             self._stdout.raise_if_closed()

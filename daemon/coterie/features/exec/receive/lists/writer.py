@@ -18,15 +18,20 @@ ITEM_SCHEMA: Final = "coterie.item/1"
 class ResultWriter:
     """The methods raise UserError, OSError and the errors of a damaged zip."""
 
-    def __init__(self, outputs: OutputReader, files: LocalFiles, stdout: StandardOutput, *, as_json: bool) -> None:
+    def __init__(
+        self, outputs: OutputReader, files: LocalFiles, stdout: StandardOutput, run: str, *, as_json: bool
+    ) -> None:
+        self._run = run
         self._outputs = outputs
         self._files = files
         self._stdout = stdout
         self._as_json = as_json
 
-    def write(self, record: Record) -> list[str]:
+    def write(self, record: Record, *, prints: bool = True) -> list[str]:
         """Return the names of its files."""
         names = self._write_files(record)
+        if not prints:
+            return names
         if self._as_json:
             self._write_json(record, names)
         elif not record.row.error:
@@ -37,7 +42,9 @@ class ResultWriter:
     def write_unfinished(self, number: int, item: str) -> None:
         unknown = dict.fromkeys(("machine", "started_at", "duration_s", "exit_code", "error"))
         fields = {"schema": ITEM_SCHEMA, "number": number, "item": item, "status": "unfinished", **unknown}
-        self._stdout.write(json.dumps({**fields, "tries": 0, "files": [], "output": None}).encode() + b"\n")
+        self._stdout.write(
+            json.dumps({**fields, "tries": 0, "run": self._run, "files": [], "output": None}).encode() + b"\n"
+        )
 
     def _write_files(self, record: Record) -> list[str]:
         """Return the names of those that are not directories."""
@@ -54,7 +61,8 @@ class ResultWriter:
     def _write_json(self, record: Record, names: list[str]) -> None:
         """The output is written in chunks, because it can have any size."""
         write = self._stdout.write
-        write(json.dumps({**_describe(record.row), "files": names}).encode().removesuffix(b"}") + b', "output": "')
+        fields = {**_describe(record.row), "run": self._run, "files": names}
+        write(json.dumps(fields).encode().removesuffix(b"}") + b', "output": "')
         decoder = codecs.getincrementaldecoder("utf-8")("replace")
         may_be_binary = False
         for chunk in chain(self._outputs.iter_stdout(record), [b""]):
