@@ -1,6 +1,7 @@
 """Runs the real dispatchers, pilots, journals and readers of a list on simulated machines. Only the executor is fake.
 
-The output of a try is its index in `ItemSwarm.tries`, so every result shows which try has produced it.
+The output of a try is its index in `ItemSwarm.tries`, so every result shows which try has produced it. Whenever the
+client reads a result, it checks that it has been told which files were opened for it.
 """
 
 import io
@@ -39,6 +40,7 @@ from coterie.features.state.retention import StateRetention
 from coterie.features.state.saved_parts import KeptParts
 from coterie.features.state.saves import Slot, hash_json
 from coterie.features.state.store import StateStore
+from coterie.lists.opened import decode_names, encode_name
 from coterie.lists.plan import Item, Plan, name_list, write_items, write_plan
 from coterie.lists.records import Part, Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie.node.store.blobs import BlobStore
@@ -90,6 +92,8 @@ class Started:
     verdict: Verdict | None = None
     """None if it was interrupted."""
     item: str = ""
+    opened: tuple[str, ...] = ()
+    """The files that its pilot's set-up and the try itself have opened."""
 
 
 class Disk(BlobStore):
@@ -140,6 +144,7 @@ class FakeExecutor:
         self._run = run
         self._killed = trio.Event()
         self._directories = {}
+        self._set_up_file = f"set-up on {machine}"
 
     async def set_up(self):
         await trio.sleep(SET_UP_S)
@@ -182,6 +187,7 @@ class FakeExecutor:
         world = self._world
         output = f"{len(world.tries)}{' ' * behavior.padding}".encode()
         started = Started(row.position, self._machine, directory, world.now(), item=row.item)
+        started.opened = (self._set_up_file, f"module {len(world.tries) // 2}")
         world.tries.append(started)
         try:
             quiet_s = min(behavior.takes_s, give_back_at - trio.current_time())
@@ -196,6 +202,7 @@ class FakeExecutor:
         finally:
             started.ended_s = world.now()
         started.verdict = Verdict.FAILED if behavior.fails else Verdict.SUCCEEDED
+        reports.opened.add(map(encode_name, started.opened))
         error = "it has failed" if behavior.fails else ""
         row = row._replace(added=behavior.adds)
         return Record(row._replace(exit_code=int(behavior.fails), error=error, stdout_size=len(output)), output)
@@ -243,6 +250,8 @@ class ItemSwarm:
         """The records of the final run."""
         self.outputs: dict[int, bytes] = {}
         self.notices: list[str] = []
+        self.opened: frozenset[str] | None = frozenset()
+        """What the last reader has been told."""
         self.status = ""
         self.ended_s = inf
         self._services: dict[str, Services] = {}
@@ -365,17 +374,29 @@ class ItemSwarm:
 
     async def _read(self, records):
         cursor = Cursor()
+        self.opened = frozenset()
         while True:
             run = self._client.runs.get(self._run_id)
             page = await persist(partial(self._services[CLIENT].reader.read, run, DISPATCHER, cursor, follows=True))
             (header, _), *frames = iter_frames_untrusted(page)
             if header["is_empty"]:
                 continue
-            records += (decode_record_untrusted(*frame) for frame in frames)
+            new = [decode_record_untrusted(*frame) for frame in frames]
+            self._check_opened(header["opened"], new)
+            records += new
             cursor = Cursor(**header["cursor"])
             self.notices = header["notices"]
             if header["is_final"] and header["is_last"]:
                 return
+
+    def _check_opened(self, names, records):
+        if names is None or self.opened is None:
+            self.opened = None
+            return
+        self.opened |= decode_names(names)
+        for row, data in records:
+            if data:  # otherwise, its try is known only from its archive
+                assert self.opened.issuperset(self.tries[int(data)].opened), row
 
     async def _collect(self):
         run = self._client.runs.get(self._run_id)

@@ -15,7 +15,7 @@ from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.pilot.pilot import KILLED_EXIT_CODE
 from coterie.lists.plan import Plan
 from simulation.faults import Crash, Partition, Pause, Restart
-from simulation.items import CLIENT, Behavior, ItemSwarm, name_workers
+from simulation.items import CLIENT, Behavior, ItemSwarm, MortalSaves, name_workers
 from simulation.job_state import wait_until
 from simulation.lists import START_S
 
@@ -46,10 +46,13 @@ def check_results(world):
         source = world.tries[int(world.outputs[row.position])]
         assert source.position == row.position
         assert source.machine == row.machine
+        assert world.opened is None or world.opened.issuperset(source.opened)
         assert source.verdict is (Verdict.FAILED if row.error else Verdict.SUCCEEDED)
         if plan.is_grouped:
             assert directories.setdefault(row.position // plan.batch_size, source.directory) is source.directory
     assert world.status == ("failure" if any(row.error for row, _ in world.results) else "success")
+    has_killed = any(row.exit_code == KILLED_EXIT_CODE for row, _ in world.results)
+    assert (world.opened is None) == has_killed
 
 
 def check_commits(world):
@@ -185,6 +188,23 @@ def test_results_outlive_the_dispatchers_machine(tmp_path, seen):
 
     check_results(world)
     check_commits(world)
+
+
+def test_a_dispatcher_that_has_lost_the_journal_learns_again_what_the_pilots_have_opened(tmp_path, monkeypatch):
+    async def find_nothing(*_):
+        return None
+
+    monkeypatch.setattr(MortalSaves, "restore", find_nothing)
+    world = ItemSwarm(tmp_path, Plan(total=60))
+
+    async def scene():
+        await wait_until(lambda: len(world.seen) >= 30)
+        await world.strike(Crash(world.list_dispatchers()[0].machine, 0, FOREVER_S))
+
+    world.run(scene, settles=False)
+
+    assert len(world.list_dispatchers()) == 2
+    check_results(world)
 
 
 def test_the_last_results_are_not_shown_until_the_dispatcher_has_ended(tmp_path):

@@ -5,12 +5,16 @@ import re
 import shlex
 import subprocess
 import tempfile
+from itertools import chain
 from pathlib import Path
 
 import pytest
 
 from bench.installations import install_versions
 from coterie.app.init_and_join import init_coterie
+from coterie.client.list_source import DaemonList
+from coterie.features.exec.invocation import INPUTS_FILE, STEP
+from coterie.lists.reading import ListReader
 from coterie.sandbox.untrusted_files import remove_tree
 from support.exec_changes import shell
 from support.exec_user import User, find_run, finish
@@ -285,3 +289,77 @@ def test_a_command_that_reads_input_which_was_not_sent_fails(user) -> None:
 def test_successful_items_that_write_to_standard_error_are_counted(user) -> None:
     _, stderr = run_list(user, "--secret KEY", '[ "$1" = a ] || echo "no $KEY for $1" >&2')
     assert "3 successful items wrote to standard error, such as item 2: no *** for b" in stderr
+
+
+def fetch_opened(user: User, stderr: str) -> frozenset[str] | None:
+    run = user.daemon.client.run(find_run(stderr))["run"]
+    with tempfile.TemporaryFile() as spool:
+        reader = ListReader(DaemonList(user.daemon.client, run, STEP), spool, print)
+        assert list(chain.from_iterable(reader.iter_rest()))
+    return reader.opened
+
+
+@pytest.mark.parametrize(
+    ("options", "setup"),
+    [("", "cat settings"), ("--output out", ""), ("--output out", "cat settings"), ("--branch tried", "cat settings")],
+)
+def test_a_list_with_a_record_reports_the_files_that_it_has_opened(user, options, setup) -> None:
+    for name in ("README", "settings", "helper.py", "only/a", "only/d", "only/z"):
+        user.write(name, "")
+    user.write("main", "#!/bin/sh\npython3 -c 'import helper'; cat link\n")
+    (user.tree / "main").chmod(0o755)
+    (user.tree / "link").symlink_to("src/note")
+    shell(user.tree, "git init -q && git add . && git commit -qm first")
+    options += f" --setup '{setup}'" if setup else ""
+    script = './main; [ ! -e "only/$1" ] || cat "only/$1"; [ "$1" != d ]'
+    _, stderr = run_list(user, f"--done ../record {options}", script, code=1)
+    expected = {"main", "helper.py", "link", "src/note", "only/a", "only/d", *setup.split()[1:]}
+    assert fetch_opened(user, stderr) == expected
+
+
+@pytest.mark.parametrize("options", ["--output out --discard src/", "--branch tried"])
+def test_files_that_a_try_deletes_renames_or_replaces_count_as_opened(user, options) -> None:
+    changed = {"src/deleted", "src/renamed", "src/replaced", "src/gone/deep", "src/moved/deep"}
+    for name in changed:
+        user.write(name, "")
+    shell(user.tree, "git init -q && git add . && git commit -qm first")
+    script = "cd src; rm -r deleted gone; mv renamed new; echo >draft; mv draft replaced; mv moved away"
+    _, stderr = run_list(user, f"--done ../record {options}", script)
+    assert fetch_opened(user, stderr) == changed
+
+
+def test_a_source_file_that_a_result_links_to_counts_as_opened(user) -> None:
+    _, stderr = run_list(user, "--done ../record --output out", 'ln -s ../src/note "out/$1"')
+    assert fetch_opened(user, stderr) == {"src/note"}
+
+
+@pytest.mark.parametrize("options", ["", "--output out"])
+def test_what_a_server_opens_counts(user, options) -> None:
+    user.write("README", "")
+    setup = "mkdir run; mkfifo run/go run/up; (read -r _ <run/go; cat src/note >run/up; exec sleep 600) >/dev/null &"
+    script = '[ "$1" != a ] || { echo >run/go; cat run/up; }'
+    _, stderr = run_list(user, f"--done ../record --setup '{setup}' --timeout 60 {options}", script)
+    opened = fetch_opened(user, stderr)
+    assert "src/note" in opened
+    assert ("README" in opened) == bool(options), "only a copy of the checkout makes every file count"
+
+
+@on("bwrap")
+def test_named_inputs_are_not_watched(user) -> None:
+    user.write("src/input", "")
+    shell(user.tree, "git init -q && git add . && git commit -qm first")
+    user.write(INPUTS_FILE, "src/input\0")
+    _, stderr = run_list(user, "--done ../record --each-file src/input", f"cat src/*; [ ! -e {INPUTS_FILE} ]")
+    assert fetch_opened(user, stderr) == {"src/note"}
+
+
+@on("bwrap")
+def test_all_modules_count_if_their_bytecode_can_be_elsewhere(user) -> None:
+    user.write("helper.py", "")
+    _, stderr = run_list(user, "--done ../record --env PYTHONPYCACHEPREFIX=/tmp/bytecode", "true")
+    assert fetch_opened(user, stderr) == {"helper.py"}
+
+
+@on("bwrap")
+def test_a_list_without_a_record_is_not_observed(user) -> None:
+    assert fetch_opened(user, run_list(user, "", "cat src/note")[1]) is None

@@ -53,7 +53,8 @@ class FromExecutor(StrEnum):
     """The try of `position` has ended, and `has_failed` or not. Its `row` and output are here if they are small.
 
     A failed try can have asked for `pause_s`, chosen the `delay_s` of its retry and an `error` for that to
-    read, or said that it `is_final`.
+    read, or said that it `is_final`. Unless the frame names the further source files that were `opened`, those are
+    unknown.
     """
     SLOW = "slow"
     """The try of `position` is still running, and no later one of its lease will start."""

@@ -7,6 +7,7 @@ from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple, Protocol
 from zipfile import ZipFile
 
+from coterie.lists.opened import decode_names
 from coterie.lists.order import ResultOrder
 from coterie.lists.plan import VERSION
 from coterie.lists.records import Part, Record, decode_record_untrusted, iter_frames_untrusted
@@ -61,11 +62,10 @@ class ListReader:
         self.header: dict[str, Any] = {"total": 0, "done": 0, "failed": 0, "is_last": False, "is_final": False}
         """Of the last page that was not empty."""
         self.total = 0
-        self.opened: frozenset[str] | None = None
+        self.opened: frozenset[str] | None = frozenset()
         """The files of the source tree that were opened for the results so far, or None if any of them can have been.
 
-        It means nothing until `read` has returned a result. From then on, it only grows or becomes None, and it is
-        the same object while it has not changed.
+        It only grows or becomes None, and it is the same object while it has not changed.
         """
 
     @property
@@ -79,6 +79,7 @@ class ListReader:
         if header["is_empty"]:
             return iter(())
         self.header = header
+        self._add_opened(header.get("opened"))
         if self.order is None and (header["total"] or header["skipped_items"]):
             self.order = ResultOrder(header["listed"], self._spool, is_ordered=self._is_ordered)
         if self.order is not None and header["total"]:
@@ -89,6 +90,12 @@ class ListReader:
                 self._notices.add(notice)
                 self._on_notice(notice)
         return self._release(records, header["cursor"])
+
+    def _add_opened(self, names: list[str] | None) -> None:
+        if names is None or self.opened is None:
+            self.opened = None
+        elif new := decode_names(names) - self.opened:
+            self.opened |= new
 
     def _release(self, records: Iterable[Record], cursor: Cursor) -> Iterator[Record]:
         for record in records:

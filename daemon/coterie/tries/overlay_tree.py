@@ -39,8 +39,11 @@ class OverlayTree:
     def read_clean(self, name: str) -> Content | None:
         return read_content(self._original / name)
 
-    def _iter_candidates(self, is_skipped: IsSkipped) -> Iterator[str]:
-        """An entry of the upper directory hides all below that name, unless it is a directory that is not opaque."""
+    def iter_candidates(self, is_skipped: IsSkipped) -> Iterator[str]:
+        """Yield the names that may differ from the checkout.
+
+        An entry of the upper directory hides all below that name, unless it is a directory that is not opaque.
+        """
         if self._hides_clean(""):
             yield from (name for name, _ in walk(self._original, "", is_skipped))
         for name, _ in walk(self._upper, "", is_skipped):
@@ -56,7 +59,7 @@ class OverlayTree:
 
     def compare(self, is_skipped: IsSkipped) -> Differences:
         differences = Differences([], [], [])
-        for name in sorted(set(self._iter_candidates(is_skipped))):
+        for name in sorted(set(self.iter_candidates(is_skipped))):
             before = _read_mode(self._original, name)
             after = _read_mode(self.top, name)
             if any(mode and not stat.S_ISDIR(mode) for mode in (before, after)):

@@ -27,6 +27,11 @@ class SetUp:
     def has_server(self) -> bool:
         return bool(self._servers)
 
+    @property
+    def has_outside_user(self) -> bool:
+        """Whether a server or a container can use the checkout at any time."""
+        return self.has_server or has_container_engine_started()
+
     def finish(self) -> None:
         self._servers = list_orphans() - self._earlier_processes
         for name, is_directory in walk(self.top, "", lambda name: os.path.dirname(name) in self.shared):

@@ -21,6 +21,7 @@ from coterie.sandbox.processes.system_calls import CLONE_NEWNS, unshare
 from coterie.source.walker import IsSkipped
 from coterie.tries.clean_tree import CleanTree
 from coterie.tries.mounts import bind, gain_mounts
+from coterie.tries.open_watch import OpenWatch
 from coterie.tries.overlay_tree import OverlayTree
 from coterie.tries.place import TEMPORARY_NAME, Place
 from coterie.tries.private_tmp import is_in_private_tmp
@@ -43,10 +44,14 @@ class Needs(NamedTuple):
 class Trees:
     """Create it after the set-up, and before any thread. `storage` is a directory outside the checkout's parent.
 
-    `best` is the first separation to consider. The constructor and the methods raise OSError.
+    `best` is the first separation to consider. `opened` is made to watch the files that the tries see. The constructor
+    and the methods raise OSError.
     """
 
-    def __init__(self, set_up: SetUp, needs: Needs, storage: Path, best: Separation) -> None:
+    def __init__(
+        self, set_up: SetUp, needs: Needs, storage: Path, best: Separation, opened: OpenWatch | None = None
+    ) -> None:
+        self._opened = opened
         self._set_up = set_up
         self._checkout = set_up.top
         self._needs = needs
@@ -58,9 +63,18 @@ class Trees:
         storage.mkdir(parents=True, exist_ok=True)
         self.separation = self._choose(best)
         self.is_serial = needs.is_serial or (self.separation is Separation.COPIES and needs.needs_checkout_path)
+        if opened is not None and not self._has_copies:
+            opened.watch(self._checkout)
+
+    @property
+    def _has_copies(self) -> bool:
+        """Whether each lane has files of its own, instead of those of the checkout."""
+        if self.separation is Separation.MOUNTS:
+            return self._needs.clean_copy is not None
+        return self.separation is Separation.COPIES
 
     def _choose(self, best: Separation) -> Separation:
-        has_outside_user = self._set_up.has_server or has_container_engine_started()
+        has_outside_user = self._set_up.has_outside_user
         if best is Separation.MOUNTS and not has_outside_user and is_in_private_tmp("/tmp") and self._try_mounts():
             return Separation.MOUNTS
         if best is Separation.COPIES or self._needs.has_own_files or self._needs.is_serial:
@@ -84,6 +98,8 @@ class Trees:
         def probe() -> None:
             with suppress(OSError):
                 places.append(self._open_mounted(self._storage / "probe"))
+            if places and self._opened is not None:
+                self._opened.require_events(self._original, self._checkout)
 
         thread = threading.Thread(target=probe)
         thread.start()
@@ -92,6 +108,12 @@ class Trees:
 
     def open_place(self) -> Place:
         """Call it in the thread that will use the place, and start its processes."""
+        place = self._create_place()
+        if self._opened is not None and self._has_copies:
+            self._opened.watch(place.tree.top)
+        return place
+
+    def _create_place(self) -> Place:
         storage = self._storage / str(next(self._numbers))
         storage.mkdir()
         if self.separation is Separation.MOUNTS:
@@ -122,6 +144,14 @@ class Trees:
             tree = CleanTree.adopt(self._checkout, copy, self._set_up.is_shared)
         tree.follow(self._watch)
         return tree
+
+    def list_opened(self, place: Place, start: int) -> tuple[str, ...] | None:
+        """Call it after each try, before the place is reset. See `OpenWatch.list_from`."""
+        if self._opened is None:
+            return None
+        if isinstance(place.tree, OverlayTree):  # it deletes and replaces files without touching those of the checkout
+            self._opened.add(list(place.tree.iter_candidates(lambda name: name not in self._set_up.travelled)))
+        return self._opened.list_from(start)
 
     def has_try_strayed(self) -> bool:
         """Nothing tells which of those that are running."""

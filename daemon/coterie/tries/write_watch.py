@@ -2,22 +2,18 @@
 
 import os
 import select
-import struct
 import threading
 from collections.abc import Set
 from contextlib import suppress
 from typing import Final
 
 from coterie.sandbox.processes.system_calls import LIBC
+from coterie.tries.inotify import IGNORED, OVERFLOW, READ_BYTES, iter_events
 
 EVERYTHING: Final = ""
 """The name of the top directory, which is also reported if events may be missing."""
 _WRITES: Final = 0x2 | 0x4 | 0x8 | 0x40 | 0x80 | 0x100 | 0x200 | 0x400 | 0x800
 """MODIFY, ATTRIB, CLOSE_WRITE, MOVED_FROM, MOVED_TO, CREATE, DELETE, DELETE_SELF and MOVE_SELF."""
-_OVERFLOW: Final = 0x4000
-_IGNORED: Final = 0x8000
-_EVENT: Final = struct.Struct("iIII")
-_READ_BYTES: Final = 64 * 1024
 
 
 class WriteWatch:
@@ -50,7 +46,7 @@ class WriteWatch:
                 return {EVERYTHING}
             with suppress(BlockingIOError):
                 while True:
-                    self._record(os.read(self._descriptor, _READ_BYTES))
+                    self._record(os.read(self._descriptor, READ_BYTES))
             written = self._written[top].copy()
             if forgets:
                 self._written[top].clear()
@@ -60,20 +56,16 @@ class WriteWatch:
         """Like `list_written` for several trees, but much quicker if nothing has happened."""
         with self._lock:
             while self._poller.poll(0):
-                self._record(os.read(self._descriptor, _READ_BYTES))
+                self._record(os.read(self._descriptor, READ_BYTES))
             return [{EVERYTHING} if top in self._blind else self._written[top].copy() for top in tops]
 
     def _record(self, events: bytes) -> None:
-        start = 0
-        while start < len(events):
-            number, mask, _, size = _EVENT.unpack_from(events, start)
-            start += _EVENT.size + size
-            if mask & _OVERFLOW:
+        for number, mask, name in iter_events(events):
+            if mask & OVERFLOW:
                 for written in self._written.values():
                     written.add(EVERYTHING)
-            elif mask & _IGNORED:
+            elif mask & IGNORED:
                 del self._directories[number]
             else:
                 top, directory = self._directories[number]
-                name = os.fsdecode(events[start - size : start].rstrip(b"\0"))
                 self._written[top].add(os.path.join(directory, name) if name else directory)

@@ -36,6 +36,8 @@ REVEAL_ADVICE: Final = (
 )
 REQUIREMENTS_FILE: Final = ".coterie-requirements.txt"
 """In the root of the source tree. Pins with hashes would not fit in the invocation."""
+INPUTS_FILE: Final = ".coterie-inputs"
+"""Can be in the root of an observed source tree, and names the files that are not watched, each followed by NUL."""
 
 
 class Invocation(NamedTuple):
@@ -77,7 +79,7 @@ class Invocation(NamedTuple):
     has_unsent_input: bool = False
     """Whether the caller had standard input, which the command would miss if it read its own."""
     is_observed: bool = False
-    """Whether a list reports which files of the source tree its set-up and its tries have opened."""
+    """Whether a list reports which source files its set-up and its tries have opened. It must have no groups."""
     version: int = VERSION
 
     @property

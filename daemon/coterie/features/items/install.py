@@ -90,12 +90,21 @@ def _add_routes(host: FeatureHost, reader: ResultReader) -> None:
     routes = host.extensions.routes
 
     @routes.get("/v1/lists/{run}/{job}/results", media_type=_BYTES, tags=["exec"])
-    async def read_list_results(run: str, job: str, count: int = 0, writer: str = "", follow: bool = False) -> Response:
+    async def read_list_results(
+        run: str,
+        job: str,
+        count: int = 0,
+        writer: str = "",
+        opened_count: int = 0,
+        opened_digest: str = "",
+        follow: bool = False,
+    ) -> Response:
         """Return the committed results of a list that follow the first `count`. SPEC.md section 7.14 has the format.
 
         With `follow`, wait briefly if there are none yet.
         """
-        page = await reader.read(_get_list(host.node, run, job), job, Cursor(count, writer), follows=follow)
+        cursor = Cursor(count, writer, opened_count, opened_digest)
+        page = await reader.read(_get_list(host.node, run, job), job, cursor, follows=follow)
         return Response(page, media_type=_BYTES)
 
     @routes.get("/v1/lists/{run}/{job}/blobs/{cid}", media_type=_BYTES, tags=["exec"])

@@ -72,6 +72,8 @@ class Report:
     pauses: dict[int, Annotated[float, Field(gt=0, allow_inf_nan=False)]] = field(default_factory=dict[int, float])
     retries: dict[int, Annotated[Retry, AfterValidator(_check_retry)]] = field(default_factory=dict[int, Retry])
     is_cut_short: bool = False
+    opened: tuple[str, ...] | None = None
+    """The opened files that no earlier report of this stream has named. See `coterie.lists.opened`."""
     type: Literal["report"] = "report"
 
 

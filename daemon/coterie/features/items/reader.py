@@ -33,7 +33,7 @@ RETRY_S: Final = 0.25
 CACHED_JOURNALS_MAX: Final = 4
 SAVE_TTL_S: Final = 10.0
 """How long a save that was found is read from memory. Finding it asks every member."""
-_EMPTY: Final = Excerpt(Cursor(), is_last=True, total=0, done=0, failed=0, notices=())
+_EMPTY: Final = Excerpt(Cursor(), is_last=True, total=0, done=0, failed=0, notices=(), opened=())
 
 log = structlog.get_logger(__name__)
 
@@ -77,7 +77,7 @@ class ResultReader:
             "run_attempt": get_run_attempt(run),
             **{
                 name: getattr(excerpt, name)
-                for name in ("total", "done", "failed", "notices", "listed", "skipped_items")
+                for name in ("total", "done", "failed", "notices", "listed", "skipped_items", "opened")
             },
         }
         return encode_frame(header) + frames
@@ -160,7 +160,7 @@ class ResultReader:
         warnings: list[str] = []
         journal = await self.journals.restore(run, task, self.journals.open_saves(run, task, Cid("")), warnings.append)
         if warnings:
-            journal = journal or Journal(Manifest(0, get_run_attempt(run)))
+            journal = journal or Journal(Manifest(0, get_run_attempt(run), opened=()))
             journal.manifest.notices += warnings
         return _Cached(journal, trio.current_time() + SAVE_TTL_S)
 

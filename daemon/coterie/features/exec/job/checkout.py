@@ -10,6 +10,7 @@ from coterie.tries.set_up import SetUp
 
 if TYPE_CHECKING:
     from coterie.features.exec.job.changes.tracker import ChangeTracker
+    from coterie.tries.open_watch import OpenWatch
 
 
 class Checkout(NamedTuple):
@@ -21,7 +22,11 @@ class Checkout(NamedTuple):
 
 
 def set_up_checkout(
-    launcher: Launcher, home: Path, temporary: Path, finish: Callable[[], None] = lambda: None
+    launcher: Launcher,
+    home: Path,
+    temporary: Path,
+    finish: Callable[[], None] = lambda: None,
+    opened: "OpenWatch | None" = None,
 ) -> Checkout:
     """`finish` can still change the files after the set-up. Raise UserError or OSError."""
     invocation = launcher.invocation
@@ -32,7 +37,13 @@ def set_up_checkout(
         tracker = ChangeTracker(invocation, Path.cwd(), temporary / ".coterie-originals")
     for name in invocation.outputs:
         (launcher.directory / name).mkdir(parents=True, exist_ok=True)
+    if opened is not None and invocation.has_set_up:
+        opened.watch(Path.cwd())
     set_up = launcher.set_up()
+    # The checkout may be copied next, which must not count. But a server could open a file meanwhile, so with one,
+    # the watch continues, and a copy makes every file count.
+    if opened is not None and not set_up.has_outside_user:
+        opened.stop()
     finish()
     rules = Rules(
         invocation.directory,

@@ -213,6 +213,7 @@ class Submission:
                 options.change_option or options.cron or options.state or options.batch_size or self._files.outside
             ),
             is_applied=options.apply,
+            is_observed=self._done is not None,
             included=[os.path.relpath(pattern, self._tree.root) for pattern in options.include if options.apply],
             has_unsent_input=has_unsent_input(options),
             secrets=secrets if options.change_option else (),

@@ -38,6 +38,7 @@ from coterie.features.items.messages import (
     Request,
     Welcome,
 )
+from coterie.lists.opened import OpenedFiles
 from coterie.lists.plan import KNOWN_ITEMS_MAX, Item, Plan
 from coterie.lists.private_hosts import has_private_host
 from coterie.lists.records import Record, iter_records_untrusted
@@ -102,6 +103,7 @@ class Dispatcher:
         self._sessions: dict[Cid, _Session] = {}
         self._pending: list[Record] = []
         self._pending_bytes = 0
+        self._opened = OpenedFiles(committer.journal.manifest.opened)
         self._topics: set[str] = set()
         self._dropped_count = 0
         self._needs_commit = trio.Event()
@@ -137,7 +139,14 @@ class Dispatcher:
             for session in self._sessions.values():
                 session.scope.cancel()
             self._committer.journal.manifest.pauses = self.ledger.list_pauses(trio.current_time())
-            self._committer.append(self._pending)
+            self._append_pending()
+
+    def _append_pending(self) -> None:
+        """No commit may have a result without the files that were opened for it."""
+        self._committer.journal.manifest.opened = self._opened.list_from(0)
+        self._committer.append(self._pending)
+        self._pending = []
+        self._pending_bytes = 0
 
     # -- pilots -------------------------------------------------------------------------------------------------------
 
@@ -201,6 +210,7 @@ class Dispatcher:
         records = {record.row.position: record for record in iter_records_untrusted(data)}
         for record in records.values():
             require_valid_archive(record.row)
+        self._opened.add(report.opened)
         report = self._drop_unusable(report, records)
         self.ledger.apply_pauses(claim, report.request, report.pauses, trio.current_time())
         required = self.ledger.list_possible_results(claim, report.request, report.verdicts, report.closes_group)
@@ -369,9 +379,7 @@ class Dispatcher:
             self._committer.journal.manifest.pauses = self.ledger.list_pauses(started_at)
             added = [line for row, _ in self._pending for line in row.added]
             reported = [(session, session.reported) for session in self._sessions.values()]
-            self._committer.append(self._pending)
-            self._pending = []
-            self._pending_bytes = 0
+            self._append_pending()
             self._commit_pause = trio.CancelScope()
             self._assign()
             await self._committer.commit()

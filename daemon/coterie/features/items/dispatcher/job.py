@@ -151,6 +151,7 @@ class _Attempt:
                 listed=plan.total - plan.pending,
                 has_json_items=plan.has_json_items,
                 has_outputs=plan.has_outputs,
+                opened=(),
                 version=plan.version,
             )
             journal = Journal(replace(manifest, skipped=plan.skipped, items=rest, list_blob=self.list_blob))

@@ -4,6 +4,7 @@ Two journals that have the same writer for a record agree on all records up to i
 the journal that it has restored. A reader therefore needs only a `Cursor` to notice that another journal has won.
 """
 
+import hashlib
 import json
 from collections.abc import Container, Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -23,6 +24,7 @@ from coterie.features.items.journal.manifest import (
     merge_spans,
 )
 from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedItem, NamedItem
+from coterie.lists.opened import decode_names
 from coterie.lists.records import Record, Row
 from coterie.lists.tallies import count_by_machine, count_failure, extend_history, number_item, shorten_text
 from coterie_protocols.names import Cid
@@ -38,6 +40,9 @@ class Cursor:
 
     count: int = 0
     writer: str = ""
+    opened_count: int = 0
+    opened_digest: str = ""
+    """Of the opened files that it has. Journals with the same records can differ in those."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +62,8 @@ class Excerpt:
     """The first blob of each archive that the segment's rows may name. Any other has been lost, and repeated."""
     listed: int = 0
     skipped_items: int = 0
+    opened: tuple[str, ...] | None = None
+    """The opened files that follow those of the reader's cursor."""
 
 
 @dataclass(slots=True)
@@ -70,7 +77,7 @@ class Journal:
     @property
     def opened(self) -> frozenset[str] | None:
         """The files of the source tree that were opened for its records, or None if any of them can have been."""
-        return None
+        return None if self.manifest.opened is None else decode_names(self.manifest.opened)
 
     def copy(self) -> "Journal":
         """Return a journal that later changes of this one do not affect."""
@@ -187,19 +194,28 @@ class Journal:
             end = start + segment.count
             if first < end:
                 archives = tuple(item.parts[0].cid for item in manifest.archives if start <= item.record < end)
-                excerpt = self._describe(end, size)
+                excerpt = self._describe(end, size, cursor)
                 return replace(excerpt, segment=segment.blob, skipped=first - start, archives=archives), []
             start = end
         kept = {archive.parts[0].cid for archive in manifest.archives if archive.record >= start}
-        return self._describe(size, size), select_intact(self.tail[first - start :], kept)
+        return self._describe(size, size, cursor), select_intact(self.tail[first - start :], kept)
 
-    def _describe(self, count: int, size: int) -> Excerpt:
+    def _describe(self, count: int, size: int, previous: Cursor) -> Excerpt:
         manifest = self.manifest
+        opened = manifest.opened
         cursor = Cursor(count, manifest.find_writer(count - 1))
+        if opened:
+            cursor = replace(cursor, opened_count=len(opened), opened_digest=_hash_names(opened))
+            if _hash_names(opened[: previous.opened_count]) == previous.opened_digest:
+                opened = opened[previous.opened_count :]
         excerpt = Excerpt(
             cursor, count == size, manifest.total, manifest.done, manifest.failed, tuple(manifest.notices)
         )
-        return replace(excerpt, listed=manifest.listed, skipped_items=manifest.skipped)
+        return replace(excerpt, listed=manifest.listed, skipped_items=manifest.skipped, opened=opened)
+
+
+def _hash_names(names: Sequence[str]) -> str:
+    return hashlib.sha256("\0".join(names).encode()).hexdigest()
 
 
 def select_intact(records: Sequence[Record], archives: Container[str]) -> list[Record]:

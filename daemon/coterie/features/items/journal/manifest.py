@@ -106,6 +106,8 @@ class Manifest:
     has_outputs: bool = False
     has_left_files: bool = False
     """Whether an item of this attempt of the run has failed for that reason, which no limit of failures allows."""
+    opened: tuple[str, ...] | None = None
+    """The source files that were opened in any attempt of the run. It only grows. See `coterie.lists.opened`."""
     version: Annotated[int, Field(ge=1, le=VERSION)] = 1
     """That of the plan."""
 

@@ -344,6 +344,8 @@ class Pilot:
             if attempt.position in unfinished:
                 is_alone = self._killed_count == 1
                 progress.verdicts[attempt.position] = Verdict.KILLED if is_alone else Verdict.KILLED_WITH_OTHERS
+                if is_alone:  # this try counts, and nothing has said what it had opened
+                    self._reports.opened.add(None)
                 item = Item.decode(line).text
                 row = Row(attempt.position, item, KILLED_EXIT_CODE, reason, self._node.now().wall_ms, 0)
                 progress.records.append(Record(row._replace(masked_item=self._mask(item))))

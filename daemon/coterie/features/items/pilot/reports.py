@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from coterie.features.items.ledger.leases import Lease, Retry, Step, Verdict
 from coterie.features.items.messages import Notice, Outbox, Report, Request
+from coterie.lists.opened import OpenedFiles
 from coterie.lists.records import Record
 
 
@@ -45,6 +46,10 @@ class Reports:
         """The unanswered ones, by their numbers."""
         self.active: dict[int, Progress] = {}
         """The leases whose last report is still to come, by request."""
+        self.opened = OpenedFiles()
+        """The executor adds what a try has opened before it adds the try's verdict."""
+        self._opened_count = 0
+        """How many of those are in `outbox`, or have left it."""
         self._uncommitted = deque[_Sent]()
         self._notices: dict[str, Notice] = {}
         self._serial = 0
@@ -82,7 +87,7 @@ class Reports:
         records = (Record(row._replace(is_positional=self._is_positional), data) for row, data in progress.records)
         data = b"".join(record.encode() for record in records)
         self._uncommitted.append(_Sent(lease, report, data))
-        self.outbox.put(report, data)
+        self._send(report, data)
         progress.verdicts = {}
         progress.records = []
         progress.pauses = {}
@@ -90,6 +95,11 @@ class Reports:
         progress.unreported &= {running}
         if running is None:
             del self.active[lease.request]
+
+    def _send(self, report: Report, data: bytes) -> None:
+        opened = self.opened.list_from(self._opened_count)
+        self._opened_count += len(opened or ())
+        self.outbox.put(report if opened is None else replace(report, opened=opened), data)
 
     def notify(self, notice: Notice) -> None:
         if notice.topic not in self._notices:
@@ -113,10 +123,12 @@ class Reports:
         )
 
     def replay(self) -> None:
+        """All opened files are named again, because the next dispatcher may have restored an older journal."""
+        self._opened_count = 0
         self.outbox = Outbox()
         for notice in self._notices.values():
             self.outbox.put(notice)
         for sent in self._uncommitted:
-            self.outbox.put(sent.report, sent.data)
+            self._send(sent.report, sent.data)
         for request in self.requests.values():
             self.outbox.put(request)

@@ -165,6 +165,7 @@ class SandboxedExecutor:
                 raise BadMessage("a lease has too much output")
             match FromExecutor(frame["type"]):
                 case FromExecutor.ENDED:
+                    reports.opened.add(_get_opened(frame))
                     self._record_end(progress, frame, data, archive)
                 case FromExecutor.PART:
                     await self._store_part(archive, frame["name"])
@@ -231,6 +232,15 @@ def _get_leased_position(progress: Progress, frame: dict[str, Any]) -> int:
     if type(position) is not int or position not in progress.unreported:  # `true` and 1.0 are equal to 1
         raise BadMessage("an item was not leased")
     return position
+
+
+def _get_opened(frame: dict[str, Any]) -> list[str] | None:
+    names = frame.get("opened")
+    if names is None:
+        return None
+    if type(names) is not list or not all(type(name) is str and name.isascii() for name in names):
+        raise BadMessage("the name of an opened file is not encoded")
+    return names
 
 
 def _describe_lease(progress: Progress) -> dict[str, object]:

@@ -86,6 +86,8 @@ class Lane:
         self._storage = Path(tempfile.mkdtemp(dir=shared.temporary, prefix=".coterie-lane-"))
         self._requests = Requests(self._storage, can_add=self._invocation.can_add)
         self._topics: set[str] = set()
+        self._opened_count = 0
+        """How many opened files this lane has named. What another has sent can reach the pilot after its result."""
         self.busy = threading.Lock()
 
     def serve(self) -> None:
@@ -247,7 +249,13 @@ class Lane:
         lease.is_over |= bool(row.error) and lease.request["stops_at_failure"]
         retry = retry._replace(is_final=True) if row.left_advice or row.is_withheld else retry
         fields = {"position": row.position, "has_failed": bool(row.error), "row": record and record.row.to_json()}
-        self._connection.send(FromExecutor.ENDED, data, **fields, **retry._asdict())
+        self._connection.send(FromExecutor.ENDED, data, opened=self._take_opened(), **fields, **retry._asdict())
+
+    def _take_opened(self) -> tuple[str, ...] | None:
+        """Call it after the files of a result have been read, because one of them can be a link to a source file."""
+        names = self._shared.trees.list_opened(self._files.place, self._opened_count)
+        self._opened_count += len(names or ())
+        return names
 
     def _collect(self, *, has_succeeded: bool) -> Scan:
         scan, left = self._files.collect(has_succeeded=has_succeeded)

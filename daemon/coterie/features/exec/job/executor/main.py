@@ -9,7 +9,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from coterie.features.exec.invocation import Invocation
+from coterie.features.exec.invocation import INPUTS_FILE, REQUIREMENTS_FILE, Invocation
 from coterie.features.exec.job.checkout import Checkout, set_up_checkout
 from coterie.features.exec.job.error_lines import write_log
 from coterie.features.exec.job.executor.lane import Lane, Shared
@@ -22,6 +22,8 @@ from coterie.lists.executor.connection import Connection, PilotGone
 from coterie.lists.executor.memory_watch import MemoryWatch
 from coterie.lists.executor.thread_limits import limit_threads
 from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, FromExecutor, Separation
+from coterie.source.walker import walk
+from coterie.tries.open_watch import OpenWatch
 from coterie.tries.trees import Needs, Trees
 from coterie_protocols.errors import UserError, format_truncated_list
 
@@ -40,8 +42,9 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
     with suppress(PilotGone):
         write_log(FIRST_LINE)
         try:
-            checkout = set_up_checkout(launcher, home, temporary, partial(_require_empty_outputs, launcher))
-            trees = _create_trees(launcher, checkout, temporary, settings)
+            opened = _create_open_watch() if invocation.is_observed else None
+            checkout = set_up_checkout(launcher, home, temporary, partial(_require_empty_outputs, launcher), opened)
+            trees = _create_trees(launcher, checkout, temporary, settings, opened)
         except (UserError, OSError) as error:
             control.send(FromExecutor.UNABLE, reason=error.describe() if isinstance(error, UserError) else str(error))
             return 1
@@ -77,6 +80,21 @@ def _raise_gone(*_: object) -> None:
     raise PilotGone
 
 
+def _create_open_watch() -> OpenWatch:
+    """The items' own files could exhaust the watches. Their list is not the project's, so no try may see it."""
+    from coterie.features.exec.changes.job_repository import REPOSITORY_DIR, split_names  # slow to import
+
+    skipped = {REPOSITORY_DIR, REQUIREMENTS_FILE}
+    inputs = Path(INPUTS_FILE)
+    if inputs.exists():
+        skipped.update(split_names(os.fsdecode(inputs.read_bytes())))
+        inputs.unlink()
+    opened = OpenWatch(Path.cwd(), skipped.__contains__)
+    if os.environ.get("PYTHONPYCACHEPREFIX"):  # an earlier job can have left bytecode there, so no import need open one
+        opened.add(name for name, _ in walk(Path.cwd()) if name.endswith(".py"))
+    return opened
+
+
 def _require_empty_outputs(launcher: Launcher) -> None:
     """Directories that the set-up has made there stay, for each item."""
     invocation = launcher.invocation
@@ -95,7 +113,9 @@ def _require_empty_outputs(launcher: Launcher) -> None:
         (launcher.directory / name).mkdir(parents=True, exist_ok=True)
 
 
-def _create_trees(launcher: Launcher, checkout: Checkout, temporary: Path, settings: dict[str, Any]) -> Trees:
+def _create_trees(
+    launcher: Launcher, checkout: Checkout, temporary: Path, settings: dict[str, Any], opened: OpenWatch | None
+) -> Trees:
     invocation = launcher.invocation
     needs = Needs(
         has_own_files=bool(invocation.outputs or invocation.has_input_files or invocation.has_changes),
@@ -103,4 +123,4 @@ def _create_trees(launcher: Launcher, checkout: Checkout, temporary: Path, setti
         is_serial=settings["is_serial"],
         clean_copy=None if checkout.tracker is None else checkout.tracker.clean,
     )
-    return Trees(checkout.set_up, needs, temporary / "lanes", Separation(settings["separation"]))
+    return Trees(checkout.set_up, needs, temporary / "lanes", Separation(settings["separation"]), opened)
