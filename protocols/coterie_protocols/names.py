@@ -59,6 +59,8 @@ DISPATCHER_LABEL: Final = "coterie-dispatcher"
 """The label of the job that hands out the items of a list. Members offer it implicitly with COMMAND_LABEL."""
 PILOT_LABEL: Final = "coterie-pilot"
 """The label of the jobs that run the items of a list. Members offer it implicitly with COMMAND_LABEL."""
+KEEP_LABEL: Final = "coterie-keep"
+"""The label of a dispatcher whose results are kept until they are delivered. It is implicit with FORMATS_LABEL."""
 GIT_LABEL: Final = "coterie-git"
 """Offered by members that have Git, from release 0.7.0 on."""
 COMMAND_LABELS: Final = frozenset({COMMAND_LABEL, DISPATCHER_LABEL, PILOT_LABEL})
@@ -82,6 +84,7 @@ IMPLICIT_LABELS: Final = COMMAND_LABELS | {
     IMAGE_PLANNING_LABEL,
     STATE_LABEL,
     FORMATS_LABEL,
+    KEEP_LABEL,
 }
 IMAGE_LABEL_PREFIX: Final = "coterie-image-"
 """With an image's ID, the label of the tasks that run in that image. Machines offer it once they have the image."""

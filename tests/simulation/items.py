@@ -291,7 +291,7 @@ class ItemSwarm:
 
             journals = StoredJournals(node, run_blobs, open_saves)
             dispatchers = DispatcherJobs(
-                service, journals, RepairClient(node, streams), lambda *_: None, directory, None
+                service, journals, RepairClient(node, streams), lambda *_: None, directory, None, None
             )
             pilots = PilotServices(service, run_blobs, LentSlots(node))
             self._services[machine.name] = Services(dispatchers, pilots, ResultReader(service, journals))

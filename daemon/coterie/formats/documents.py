@@ -1363,6 +1363,12 @@ class PartDocument(TypedDict):
     files: int | None
 
 
+class UndeliveredDocument(TypedDict):
+    name: str
+    runs: int
+    bytes: int
+
+
 class DiskDocument(TypedDict):
     data_dir: str
     free_bytes: int
@@ -1373,6 +1379,7 @@ class DiskDocument(TypedDict):
     kept_runs: list[str]
     found_bytes: int
     single_copies: SingleCopiesDocument | None
+    undelivered: NotRequired[list[UndeliveredDocument]]
     schema: Literal["coterie.disk/1"]
 
 

@@ -6,7 +6,7 @@ rule for each topic.
 """
 
 from bisect import insort
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -47,6 +47,8 @@ SIGN_OUTS_TOPIC_PREFIX: Final = "sign-outs/"
 """The topics, one for each person, under which each member counts their sign-outs, keyed by its own peer id."""
 PAUSES_TOPIC: Final = "paused jobs"
 """The topic under which each member lists the jobs that are paused on it, keyed by `SLOT/PEER`."""
+DELIVERED_TOPIC: Final = "delivered runs"
+"""The topic that releases the runs which are kept until their delivery. It has the time of each one's end, by id."""
 ALL_RUNS: Final = "*"
 LINK_REVOKED: Final = "revoked"
 
@@ -116,6 +118,14 @@ class NoteIndex:
                     del entries[:position]
                     break
         self._replaced = {name: entries for name, entries in self._replaced.items() if entries}
+
+    def forget_deliveries(self, horizon: Horizon, runs: Container[str]) -> None:
+        """Forget the notes that have released pruned runs, or each run would leave an event behind forever."""
+        notes = self._notes.get(DELIVERED_TOPIC, {})
+        for run in [run for run in notes if run not in runs and run not in horizon.retained_runs]:
+            if all(horizon.covers(header) for _, _, header in notes[run].values()):
+                del notes[run]
+        self.clear_cache()
 
     def list_authors(self, topic: str, key: str) -> tuple[PeerId, ...]:
         """Return the peers whose own newest note for a key has a value, whether or not it is in effect."""

@@ -185,7 +185,9 @@ def _print_deletions(document: FreedDocument, size: int | None, dry_run: bool) -
             f"{deletion['why']}"
         )
     if _is_short_of(document, size):
-        print_message("cannot free more: the remaining files belong to active or pinned runs, or were used recently")
+        print_message(
+            "cannot free more: the remaining files belong to active, pinned or undelivered runs, or were used recently"
+        )
     elif not document["gone"]:
         print_message("nothing has expired; to delete files early, pass a size: coterie disk free 5GiB")
 
@@ -209,6 +211,13 @@ def _print_usage(disk: DiskDocument) -> None:
         )
     if disk["kept_runs"]:
         print_text(f"pinned runs: {', '.join(map(shorten_run_id, disk['kept_runs']))}")
+    for schedule in disk.get("undelivered", ()):  # a daemon of 0.7.0 has none
+        name = schedule["name"]
+        print_text(
+            f"kept until delivered: {format_count(schedule['runs'], 'run')} of {name}, "
+            f"{format_binary_size(schedule['bytes'])}; run `coterie output {name} --new`, "
+            f"or give them up with `coterie state remove {name}`"
+        )
     if disk["found_bytes"]:
         print_text(
             f"{format_binary_size(disk['found_bytes'])} from earlier runs is not subject to retention yet; "

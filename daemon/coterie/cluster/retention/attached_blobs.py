@@ -1,7 +1,7 @@
 """Determines how long the blobs that no event names are retained.
 
 Such a blob is *attached* to a *series*: a first run and its reruns. It is required while a run of the series is
-unfinished or pinned. It then ages from the end of the last run, however long before that it was stored.
+unfinished, pinned or undelivered. It then ages from the end of the last run, however long before that it was stored.
 """
 
 from collections.abc import Sequence
@@ -14,7 +14,6 @@ from coterie.cluster.retention.gc_roots import RUNS_PER_CHECKPOINT
 from coterie.node.ports.blobs import Attachment, StoredBlob
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
-from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.queries.interface import ReplicaQueries
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run
 
@@ -24,7 +23,7 @@ class AttachedBlob:
     series: tuple[RunId, ...]
     """The series that this machine knows. The one that retains the blob for longest is first."""
     ended_ms: float
-    """When the last of them ended, or infinity while one is unfinished or pinned."""
+    """When the last of them ended, or infinity while one is unfinished, pinned or undelivered."""
 
     @property
     def is_required(self) -> bool:
@@ -57,11 +56,11 @@ async def find_attached_blobs(replica: ReplicaQueries, attachments: Sequence[Att
 
 
 async def _find_series_ends(replica: ReplicaQueries) -> dict[RunId, float]:
-    pinned = replica.coterie.get_notes(PINNED_RUNS_TOPIC)
+    kept = replica.runs.find_kept()
     ends: dict[RunId, float] = {}
     for number, run in enumerate(replica.runs.all):
         ended_ms: float | None = replica.runs.get_ended_ms(run)
-        if ended_ms is None or run.id in pinned:
+        if ended_ms is None or run.id in kept:
             ended_ms = inf
         series = get_first_run(run)
         ends[series] = max(ended_ms, ends.get(series, 0))

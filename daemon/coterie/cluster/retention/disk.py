@@ -19,6 +19,7 @@ from coterie.cluster.retention.eviction import RetentionLimits, select_least_rec
 from coterie.cluster.retention.feature_stores import FeatureStore
 from coterie.cluster.retention.gc_roots import list_pinned_runs
 from coterie.cluster.retention.inventory import Inventory
+from coterie.cluster.retention.undelivered import measure_undelivered
 from coterie.cluster.retention.views import DiskView, FreedView, GoneView, PartView, WorkflowSizeView
 from coterie.formats.humanize import format_binary_size
 from coterie.node.peer.worker_tasks import SINGLETON_RUN_PREFIX
@@ -83,6 +84,7 @@ class DiskService:
             kept_runs=tuple(run.id for run in list_pinned_runs(inventory.replica)),
             found_bytes=inventory.legacy_bytes,
             single_copies=await self.measure_single_copies() if self.measure_single_copies else None,
+            undelivered=tuple(await measure_undelivered(inventory.replica, listing)),
         )
 
     def _summarize_blobs(

@@ -1,4 +1,4 @@
-"""Finds the blobs that must be retained: those of unfinished runs, pinned runs and registered workflows."""
+"""Finds the blobs that must be retained: those of unfinished and kept runs, and of registered workflows."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -22,11 +22,12 @@ async def find_required_blobs(replica: ReplicaQueries) -> set[Cid]:
         for registration in replica.coterie.registrations.values()
         for blob in get_referenced_blobs(registration.op)
     }
-    pinned = replica.coterie.get_notes(PINNED_RUNS_TOPIC)
+    kept = replica.runs.find_kept()
     for number, run in enumerate(replica.runs.all):
-        if run.id in pinned or not replica.runs.has_ended(run):
+        if run.id in kept or not replica.runs.has_ended(run):
             required.update(iter_run_blobs(run, replica))
-        if number % RUNS_PER_CHECKPOINT == RUNS_PER_CHECKPOINT - 1:
+        # A schedule can have thousands of kept runs, whose records had to be loaded.
+        if run.id in kept or number % RUNS_PER_CHECKPOINT == RUNS_PER_CHECKPOINT - 1:
             await trio.lowlevel.checkpoint()
     return required
 

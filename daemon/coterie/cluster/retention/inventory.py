@@ -81,7 +81,7 @@ class BlobListing(NamedTuple):
     evictable: list[StoredBlob]
     idle: list[StoredBlob]
     required: set[Cid]
-    """The blobs that unfinished and pinned runs, registered workflows and images need, whether stored or not."""
+    """The blobs that unfinished and kept runs, registered workflows and images need, whether stored or not."""
     attached: dict[Cid, AttachedBlob]
     """The blobs that are attached to a series in the clock, whether stored or not."""
 
@@ -167,9 +167,12 @@ class Inventory:
         if attachments:
             await trio.to_thread.run_sync(self.blobs.attachments.remove, attachments, is_needed)
 
-    def compute_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
-        """Return the retention limits, counting the space used by evictable blobs, images and spares as available."""
-        return self.limits(self._measure_available() + sum(blob.bytes for blob in evictable))
+    def compute_limits(self, evictable: Iterable[StoredBlob], kept_bytes: int = 0) -> RetentionLimits:
+        """Return the retention limits, counting the space used by evictable blobs, images and spares as available.
+
+        So do `kept_bytes`, for a caller that compares those with the limit.
+        """
+        return self.limits(self._measure_available() + kept_bytes + sum(blob.bytes for blob in evictable))
 
     def compute_blob_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
         """Return the retention limits without the space that images use of their share."""

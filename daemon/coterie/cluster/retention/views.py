@@ -27,6 +27,15 @@ class WorkflowSizeView:
 
 
 @dataclass(frozen=True, slots=True)
+class UndeliveredView:
+    """The finished runs of a schedule with `--done` that are kept until their delivery, and their size on this disk."""
+
+    name: str
+    runs: int
+    bytes: int
+
+
+@dataclass(frozen=True, slots=True)
 class DiskView:
     """This machine's disk usage. `kept_runs` lists the pinned runs, which are never pruned.
 
@@ -44,6 +53,7 @@ class DiskView:
     found_bytes: int
     single_copies: SingleCopiesView | None = None
     """Null while the daemon is stopped."""
+    undelivered: tuple[UndeliveredView, ...] = ()
     schema: Literal["coterie.disk/1"] = "coterie.disk/1"
 
 

@@ -11,12 +11,6 @@ class ResultKeyDocument(TypedDict):
     schema: Literal["coterie.result-key/1"]
 
 
-class ExecLimitsDocument(TypedDict):
-    blob_bytes_max: int
-    keep_days: float | None
-    schema: Literal["coterie.exec-limits/1"]
-
-
 class ExecRunDocument(TypedDict):
     run: str
     first_run: str
@@ -25,6 +19,28 @@ class ExecRunDocument(TypedDict):
     owner: str
     is_superseded: bool
     schema: Literal["coterie.exec-run/1"]
+
+
+class ExecAttemptDocument(TypedDict):
+    command: ExecRunDocument
+    ended_ms: int
+    awaits_delivery: bool
+    may_have_expired: bool
+    is_duplicate: bool
+
+
+class ExecAttemptsDocument(TypedDict):
+    runs: list[ExecAttemptDocument]
+    began_ms: int
+    pruned_ms: int
+    now_ms: int
+    schema: Literal["coterie.exec-attempts/1"]
+
+
+class ExecLimitsDocument(TypedDict):
+    blob_bytes_max: int
+    keep_days: float | None
+    schema: Literal["coterie.exec-limits/1"]
 
 
 class ExecHistoryDocument(TypedDict):

@@ -3,6 +3,7 @@
 from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
+from math import inf
 from typing import Annotated, Literal
 
 from fastapi import Query, Request
@@ -11,11 +12,13 @@ from coterie.api.routes.blobs import BlobView
 from coterie.api.uploads import read_with_timeout
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
+from coterie.cluster.retention.eviction import DAY_MS
 from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.exec.invocation import STEP, name_workflow_file
 from coterie.features.exec.live.service import OFFSET_MAX, STDOUT_SERVICE, LiveOutputService, LiveOutputView
 from coterie.features.exec.secret_routes import add_secret_routes
 from coterie.features.host import FeatureHost
+from coterie.features.items.live_claims import find_live_claim
 from coterie.formats.generated_steps import CHECK_NAME
 from coterie.formats.humanize import format_binary_size
 from coterie.node.interface import Node
@@ -23,6 +26,7 @@ from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import ENGINE_ACTION, PeerId, RunId
 from coterie_protocols.run_kinds import EXEC_KINDS
+from coterie_protocols.scheduling.notes import DELIVERED_TOPIC
 from coterie_protocols.scheduling.runs.reruns import get_run_attempt
 from coterie_protocols.scheduling.runs.run import Run
 
@@ -54,6 +58,35 @@ class ExecHistoryView:
 
 
 @dataclass(frozen=True, slots=True)
+class ExecAttemptView:
+    """One attempt of a command. `ended_ms` is 0 while it can still get results.
+
+    It `awaits_delivery` if it is kept until then, and `may_have_expired` if it is not kept, and older than this
+    machine's `keep.days`. It `is_duplicate` if another run counts for the same time of its schedule.
+    """
+
+    command: ExecRunView
+    ended_ms: int
+    awaits_delivery: bool
+    may_have_expired: bool
+    is_duplicate: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ExecAttemptsView:
+    """All attempts with a name, in the order of their ends.
+
+    The name has been in use at least since `began_ms`. Runs before `pruned_ms` may have left the history.
+    """
+
+    runs: tuple[ExecAttemptView, ...]
+    began_ms: int
+    pruned_ms: int
+    now_ms: int
+    schema: Literal["coterie.exec-attempts/1"] = "coterie.exec-attempts/1"
+
+
+@dataclass(frozen=True, slots=True)
 class InputCopiesView:
     """Whether other machines have all the artifacts that a run starts with, and why else it would `need` this one."""
 
@@ -77,6 +110,7 @@ def install(host: FeatureHost) -> None:
     live_output = LiveOutputService(node, host.streams)
     host.streams.register(STDOUT_SERVICE, live_output.handle_stream)
     add_secret_routes(host)
+    _add_delivery_routes(host)
     actions = host.extensions.actions
     actions[ENGINE_ACTION] = partial(live_output.run_step, actions[ENGINE_ACTION])
 
@@ -135,6 +169,35 @@ def install(host: FeatureHost) -> None:
         if found is None:
             return ExecRunView("", "", "", is_own=False)
         return _describe(node, node.runs.get_original(found))
+
+
+def _add_delivery_routes(host: FeatureHost) -> None:
+    node = host.node
+    routes = host.extensions.routes
+
+    @routes.get("/v1/exec/attempts", tags=["exec"])
+    async def list_exec_attempts(name: str) -> ExecAttemptsView:
+        """Return every attempt of the commands with a name, for `coterie output --new`."""
+        attempts = _list_attempts(node, name)
+        times_ms = [_get_time_ms(run) for run in attempts]
+        if name in node.coterie.registrations:
+            times_ms.append(node.coterie.registrations[name].header.time_ms)
+        if not times_ms:
+            raise NotFound(f"no command has the name {name}, or its runs have expired", "see: coterie registered")
+        now_ms = node.now().wall_ms
+        days = host.inventory.limits(0).days
+        oldest_ms = 0 if days is None else now_ms - days * DAY_MS
+        kept = node.runs.find_kept()
+        views = [_describe_attempt(node, run, 0 if run.id in kept else oldest_ms) for run in attempts]
+        views.sort(key=lambda view: view.ended_ms or inf)
+        return ExecAttemptsView(tuple(views), min(times_ms), node.log.horizon_ms, now_ms)
+
+    @routes.post("/v1/exec/{run}/delivered", tags=["exec"])
+    async def note_exec_delivery(run: str, ended_ms: int) -> ExecAttemptView:
+        """Let a run expire that was kept until its delivery. `ended_ms` identifies the result that has arrived."""
+        delivered = _get_run(node, run)
+        await node.write_notes(DELIVERED_TOPIC, {delivered.id: str(ended_ms)})
+        return _describe_attempt(node, delivered, 0)
 
 
 def _find_need(node: Node, run: Run) -> str:
@@ -216,19 +279,54 @@ def _list_named(node: Node, name: str) -> list[Run]:
     if registration is not None and registration.op.schedules:
         registrar = registration.header.author
         runs = [run for run in runs if _get_schedule(run) == name and _get_owner(node, run) == registrar]
-    return [
-        run
-        for run in sorted(runs, key=_get_time_ms)
-        if not run.invalidation and node.runs.get_state_access(run, name).address.private_owner in (None, node.me)
-    ]
+    return [run for run in sorted(runs, key=_get_time_ms) if not run.invalidation and _is_visible(node, run, name)]
 
 
 def _describe(node: Node, first: Run) -> ExecRunView:
     runs = node.runs
     reruns = [run for run in runs.all if run.origin and run.origin.rerun and runs.get_original(run) is first]
-    latest = max(filter(runs.is_faithful_rerun, reruns), key=get_run_attempt, default=first)
+    return _describe_run(node, max(filter(runs.is_faithful_rerun, reruns), key=get_run_attempt, default=first))
+
+
+def _describe_run(node: Node, run: Run) -> ExecRunView:
+    first = node.runs.get_original(run)
     owner = _get_owner(node, first)
     schedule = _get_schedule(first)
     registration = node.coterie.registrations.get(schedule)
     is_superseded = registration is not None and registration.header.time_ms > _get_time_ms(first)
-    return ExecRunView(latest.id, first.id, schedule, owner == node.me, node.members.get_name(owner), is_superseded)
+    return ExecRunView(run.id, first.id, schedule, owner == node.me, node.members.get_name(owner), is_superseded)
+
+
+def _list_attempts(node: Node, name: str) -> list[Run]:
+    """Return the runs of `_list_named` with their reruns, and all that have used the record of the schedule.
+
+    Later runs skip the items of those, even if one is a duplicate, or if another machine had registered the schedule.
+    """
+    runs = node.runs
+    named = {run.id for run in _list_named(node, name)}
+    attempts: list[Run] = []
+    for run in runs.all:
+        if run.origin is None or run.origin.file[1] != name_workflow_file(name) or not runs.is_faithful_rerun(run):
+            continue
+        first = runs.get_original(run)
+        has_record = run.origin.keeps_results and _get_schedule(first) == name
+        if first.id in named or (has_record and _is_visible(node, run, name)):
+            attempts.append(run)
+    return attempts
+
+
+def _is_visible(node: Node, run: Run, name: str) -> bool:
+    return node.runs.get_state_access(run, name).address.private_owner in (None, node.me)
+
+
+def _describe_attempt(node: Node, run: Run, oldest_ms: float) -> ExecAttemptView:
+    """A cancelled run ends at once, but its job has yet to store what it has finished."""
+    is_stopping = node.runs.get_status(run) == "cancelled" and find_live_claim(node, run, STEP) is not None
+    ended_ms = 0 if is_stopping else node.runs.get_ended_ms(run) or 0
+    return ExecAttemptView(
+        _describe_run(node, run),
+        ended_ms,
+        awaits_delivery=node.runs.awaits_delivery(run),
+        may_have_expired=0 < ended_ms < oldest_ms,
+        is_duplicate=bool(run.invalidation),
+    )

@@ -14,6 +14,7 @@ from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.api.routing import DASHBOARD
 from coterie.api.streams import StreamResponse
 from coterie.cluster.repair.exchange import RepairClient
+from coterie.cluster.retention.undelivered import explain_lack_of_room
 from coterie.cluster.shared_blobs import parse_user_cid
 from coterie.features.host import FeatureHost, ListResults
 from coterie.features.items.dispatcher.job import DispatcherJobs
@@ -50,7 +51,15 @@ def install(host: FeatureHost) -> None:
     journals = StoredJournals(node, host.run_blobs, open_saves)
     [open_state] = extensions.state_openers
     repair = RepairClient(node, host.streams)
-    dispatchers = DispatcherJobs(service, journals, repair, publish, host.settings.data_dir, open_state)
+    dispatchers = DispatcherJobs(
+        service,
+        journals,
+        repair,
+        publish,
+        host.settings.data_dir,
+        open_state,
+        partial(explain_lack_of_room, host.inventory),
+    )
     pilots = PilotServices(service, host.run_blobs, LentSlots(node))
     reader = ResultReader(service, journals)
 

@@ -43,11 +43,14 @@ class _Found(NamedTuple):
     tail: bytes = b""
     is_final: bool = False
     """Whether the dispatcher has ended, so that nothing follows the last excerpt."""
+    may_lack_results: bool = False
+    """Whether the dispatcher has left no manifest, and its newest save may be out of reach."""
 
 
 class _Cached(NamedTuple):
     journal: Journal | None
     expires_at: float
+    may_lack_results: bool = False
 
 
 @dataclass(slots=True)
@@ -74,6 +77,7 @@ class ResultReader:
             "cursor": asdict(excerpt.cursor),
             "is_last": excerpt.is_last,
             "is_final": found.is_final,
+            "may_lack_results": found.may_lack_results,
             "run_attempt": get_run_attempt(run),
             **{
                 name: getattr(excerpt, name)
@@ -138,18 +142,18 @@ class ResultReader:
 
     async def _read_stored(self, run: Run, task: str, cursor: Cursor) -> _Found:
         is_final = self._has_ended(run, task)
-        journal = await self._load(run, task)
-        excerpt, records = (_EMPTY, []) if journal is None else journal.read(cursor)
-        return _Found(excerpt, _encode(records), is_final=is_final)
+        stored = await self._load(run, task)
+        excerpt, records = (_EMPTY, []) if stored.journal is None else stored.journal.read(cursor)
+        return _Found(excerpt, _encode(records), is_final, stored.may_lack_results)
 
-    async def _load(self, run: Run, task: str) -> Journal | None:
+    async def _load(self, run: Run, task: str) -> _Cached:
         manifest = self.journals.find_manifest(run, task)
         key = manifest.blob if manifest else f"{run.id} {self._has_ended(run, task)}"
         cached = self._cache.get(key)
         if cached is None or cached.expires_at < trio.current_time():
             cached = await self._find_journal(run, task, manifest)
             self._cache.put(key, cached)
-        return cached.journal
+        return cached
 
     async def _find_journal(self, run: Run, task: str, manifest: Artifact | None) -> _Cached:
         if manifest is not None:
@@ -162,7 +166,7 @@ class ResultReader:
         if warnings:
             journal = journal or Journal(Manifest(0, get_run_attempt(run), opened=()))
             journal.manifest.notices += warnings
-        return _Cached(journal, trio.current_time() + SAVE_TTL_S)
+        return _Cached(journal, trio.current_time() + SAVE_TTL_S, may_lack_results=bool(warnings))
 
     async def _read_segment(self, run: Run, segment: Blob, excerpt: Excerpt) -> bytes:
         await self.fetch(run, segment.cid)
@@ -181,7 +185,7 @@ class ResultReader:
 
     async def fetch_part(self, run: Run, task: str, blob: str) -> Path:
         """Return the file of a blob of an ended list. A job must not get any other blob by its CID."""
-        journal = await self._load(run, task)
+        journal = (await self._load(run, task)).journal
         if journal is None or blob not in journal.list_blobs():
             raise NotFound(f"the list {task} has no blob {blob}", "rerun all jobs")
         await self.fetch(run, Cid(blob))
@@ -193,7 +197,7 @@ class ResultReader:
         if manifest is None:
             return []
         try:
-            journal = await self._load(run, task)
+            journal = (await self._load(run, task)).journal
         except (TryLater, BadMessage):  # the download then says why, whereas an empty list would pass for no output
             return [Artifact(_name_files(task, 1, 1), manifest.blob, manifest.size_bytes)]
         assert journal is not None, "a manifest is a journal"

@@ -38,12 +38,14 @@ class StateRetention:
         return has_succeeded(self._node, run, save.slot.task)
 
     def _get_ended_ms(self, save: Save) -> float:
-        """Return when a save began to age, or infinity if its run is unfinished or pinned."""
+        """Return when a save began to age, or infinity if its run is unfinished, pinned or undelivered."""
         if save.slot.run in self._node.coterie.get_notes(PINNED_RUNS_TOPIC):
             return inf
         run = self._node.runs.get(save.slot.run)
         if run is None:
             return save.time_ms
+        if self._node.runs.awaits_delivery(run):  # a list that has lost its dispatcher has its results only in a save
+            return inf
         return self._node.runs.get_ended_ms(run) or inf
 
     async def free(self, target_bytes: int, *, dry_run: bool) -> list[int]:

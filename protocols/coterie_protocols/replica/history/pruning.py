@@ -34,6 +34,7 @@ from coterie_protocols.replica.members.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.runs.run import Run
 from coterie_protocols.scheduling.runs.run_records import get_run_id
+from coterie_protocols.scheduling.runs.undelivered import find_undelivered
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import RetentionUpdated
 from coterie_protocols.sync.messages import MEMBER_VERSION_MIN, Announcement
@@ -50,6 +51,11 @@ OFFLINE_MS_MAX: Final = 365 * DAY_MS
 HORIZON_MARGIN_MS: Final = 2 * DAY_MS
 """A run submitted within this time after the horizon may have been cancelled because of a pruned run."""
 PRUNED_CAUSE_REASON: Final = "superseded by a run that has since been pruned"
+
+
+def find_kept_runs(state: State) -> set[RunId]:
+    """Return the runs whose events and files never expire: those that are pinned, or await their delivery."""
+    return find_undelivered(state).union(map(RunId, state.get_notes(PINNED_RUNS_TOPIC)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -222,8 +228,8 @@ class Pruner:
         )
 
     def _select_retained_runs(self) -> set[RunId]:
-        """Select the old runs to retain: in progress, recently finished, repeated by a rerun in progress, or pinned."""
-        authority, pinned = self.state.authority, self.state.get_notes(PINNED_RUNS_TOPIC)
+        """Select the old runs to retain: in progress, recently finished, repeated by a rerun in progress, or kept."""
+        authority, kept = self.state.authority, find_kept_runs(self.state)
         retained, epoch = set[RunId](), self.state.sequence.get_epochs(authority)[-1].position
         for run in self.state.runs:
             ended_ms = run.get_ended_ms(authority)
@@ -231,7 +237,7 @@ class Pruner:
             is_undecided = run.sequence == COTERIE_SEQUENCE and run.epoch <= epoch and run.awaits_seal(authority)
             is_in_progress = ended_ms is None or not run.is_over(authority) or is_undecided
             if self._is_old(run) and (
-                is_in_progress or run.id in pinned or (ended_ms or 0) > self._history_age.retention_ms
+                is_in_progress or run.id in kept or (ended_ms or 0) > self._history_age.retention_ms
             ):
                 retained.add(run.id)
             if is_in_progress and run.origin is not None and run.origin.rerun is not None:

@@ -11,6 +11,7 @@ from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.history.pruning import find_kept_runs
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling.authority import requesters
@@ -32,6 +33,7 @@ from coterie_protocols.scheduling.runs.run import Run, RunStatus, Upload
 from coterie_protocols.scheduling.runs.run_access import may_read_run
 from coterie_protocols.scheduling.runs.run_numbers import compute_next_number, find_runs, list_attempts
 from coterie_protocols.scheduling.runs.run_summary import Conclusion
+from coterie_protocols.scheduling.runs.undelivered import awaits_delivery
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.tasks.attempts import describe_attempt
@@ -165,6 +167,14 @@ class RunQueries:
     def get_ended_ms(self, run: Run) -> int | None:
         """Return the Unix time at which the run ended, or None if it has not."""
         return run.get_ended_ms(self._state.authority)
+
+    def find_kept(self) -> set[RunId]:
+        """Return the runs that never expire, because they are pinned or await their delivery."""
+        return find_kept_runs(self._state)
+
+    def awaits_delivery(self, run: Run) -> bool:
+        """Return whether a run is kept until somebody has its results, and nobody has yet."""
+        return awaits_delivery(run, self._state)
 
     def get_cancellation(self, run: Run, task: str = "") -> tuple[Header, Cancel] | None:
         """Return the effective cancellation of the run or, if `task` is set, of only that task."""

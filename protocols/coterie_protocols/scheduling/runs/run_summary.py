@@ -8,6 +8,7 @@ from typing import Literal
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Rerun, RunFacts, Submit, TriggerKey
 from coterie_protocols.identity import PeerId
+from coterie_protocols.names import KEEP_LABEL
 from coterie_protocols.run_kinds import RunKind
 from coterie_protocols.scheduling.runs.stored_kinds import read_run_kind
 
@@ -36,6 +37,8 @@ class RunOrigin:
     """The submitter's word that a poller fetched the commit. It grants no privilege."""
     tree: str = ""
     kind: RunKind = "workflow"
+    keeps_results: bool = False
+    """Whether the run is kept until it is delivered (see `undelivered.py`)."""
 
 
 RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
@@ -62,6 +65,7 @@ def build_origin(header: Header, op: Submit) -> RunOrigin:
     submitter, facts = PeerId(sys.intern(header.author)), op.facts or RunFacts()
     file = _intern((facts.repository, facts.workflow))
     workflow, event, ref = map(sys.intern, (op.workflow, op.event, facts.ref))
+    kind = read_run_kind(op)
     return RunOrigin(
         submitter,
         header.time_ms,
@@ -77,7 +81,8 @@ def build_origin(header: Header, op: Submit) -> RunOrigin:
         sys.intern(facts.provenance.repository_id) if facts.provenance else "",
         bool(facts.provenance and facts.provenance.is_fetched and not op.is_debug),
         sys.intern(facts.provenance.tree) if facts.provenance else "",
-        read_run_kind(op),
+        kind,
+        kind == "list" and any(KEEP_LABEL in task.labels for task in op.tasks),
     )
 
 

@@ -55,6 +55,7 @@ class Collection:
         return self._database.execute(query, (run, ended_ms)).fetchone() is not None
 
     def add_run(self, run: str, series: str, ended_ms: int) -> None:
+        self._database.rollback()  # what a failed delivery has not committed may not have arrived
         with self._database:
             self._database.execute("REPLACE INTO runs VALUES (?, ?, ?)", (run, series, ended_ms))
             self._database.execute("DELETE FROM files WHERE run = ?", (run,))
@@ -76,16 +77,16 @@ class Collection:
             self._database.executemany("DELETE FROM results WHERE series = ?", old)
             self._database.executemany("DELETE FROM runs WHERE series = ?", old)
 
-    def open_receipt(self, run: str, series: str) -> "Receipt":
-        self._database.rollback()  # what an earlier delivery has not committed may not have arrived
-        return Receipt(self._database, run, series)
+    def open_receipt(self, run: str, series: str, ended_ms: int) -> "Receipt":
+        return Receipt(self._database, run, series, ended_ms)
 
 
 class Receipt:
     """What has arrived of one run. A result is the `row` of an item, or None for the output of one command."""
 
-    def __init__(self, database: sqlite3.Connection, run: str, series: str) -> None:
+    def __init__(self, database: sqlite3.Connection, run: str, series: str, ended_ms: int) -> None:
         self._database = database
+        self._ended_ms = ended_ms
         self._run = run
         self._series = series
         self._written: set[Path] = set()
@@ -93,7 +94,9 @@ class Receipt:
         """Whether all of the run's output and files have arrived, even if the run itself has failed."""
 
     def _identify(self, row: Row | None) -> tuple[str, bytes]:
-        result = self._run if row is None else (row.position, row.run_attempt, row.started_ms, row.item)
+        result = (
+            (self._run, self._ended_ms) if row is None else (row.position, row.run_attempt, row.started_ms, row.item)
+        )
         return self._series, hashlib.sha256(ascii(result).encode()).digest()[:12]
 
     def has_printed(self, row: Row | None) -> bool:

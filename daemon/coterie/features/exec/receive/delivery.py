@@ -3,7 +3,7 @@
 import zlib
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 from zipfile import BadZipFile, ZipFile
@@ -39,6 +39,8 @@ class Delivery:
     scratch: Path
     merge: MergeOptions | None = None
     """For one command whose files are wanted."""
+    unpacked: list[str] = field(default_factory=list[str])
+    """The names of the files that `unpack` has written."""
 
     @contextmanager
     def open(self) -> Generator[None]:
@@ -66,7 +68,7 @@ class Delivery:
             merged: set[str] = set()
             if self.merge is not None and BASELINE_MEMBER in archive.NameToInfo:
                 merged = OutputMerge(archive, self.merge, self.files.notes).deliver()
-            self.files.extract(archive, owner, merged)
+            self.unpacked.extend((*merged, *self.files.extract(archive, owner, merged)))
             while chunk := data.read(CHUNK_BYTES):
                 write_stdout(chunk)
         path.unlink()

@@ -3,7 +3,7 @@
 import os
 import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -90,6 +90,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         return 1
     artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
     failures: list[Failure] = []
+    names: list[str] = []
     has_all_files = True
     with shown.open_final_version():
         if artifacts:
@@ -103,12 +104,18 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
             if options.writes_files:
                 merge = MergeOptions(options.destination, options.first_run, options.force, run["status"] != "success")
             delivery = Delivery(client, run["run"], artifacts, files, shown.stdout, scratch, merge)
-            failures = _deliver(delivery, shown)
+            has_printed = options.receipt is not None and options.receipt.has_printed(None)
+            failures = _deliver(delivery, _discard if has_printed else shown.write)
+            names = delivery.unpacked
             has_all_files = report_files(files.notes, run)
             changes.add_result(_describe_result(run))
             if not files.notes.conflicts:  # the change may delete a file that the command has moved to its output
                 with delivery.open():
                     has_all_files &= deliver_changes(changes, delivery)
+    if options.receipt is not None:
+        written = [Path(options.destination.directory, name) for name in names]
+        options.receipt.add(None, written, has_files=has_all_files)
+        options.receipt.commit(shown.stdout, is_complete=has_all_files)
     if options.failed_file is not None:
         options.failed_file.write_bytes(b"".join(os.fsencode(failure.item) + b"\n" for failure in failures))
     for warning in outputs.get(WARNINGS_OUTPUT, "").splitlines():
@@ -141,10 +148,14 @@ def _describe_result(run: "RunDocument") -> ItemResult:
     return ItemResult(1, run["workflow"], run["status"] == "success", duration_s, run.get("run_attempt", 1))
 
 
-def _deliver(delivery: "Delivery", shown: ShownOutput) -> "list[Failure]":
+def _discard(data: bytes) -> None:
+    """Take the standard output that an earlier delivery has printed."""
+
+
+def _deliver(delivery: "Delivery", write_stdout: Callable[[bytes], None]) -> "list[Failure]":
     with delivery.open():
         if SINGLE_ARTIFACT in delivery.artifacts:
-            delivery.unpack(SINGLE_ARTIFACT, 1, shown.write)
+            delivery.unpack(SINGLE_ARTIFACT, 1, write_stdout)
             return []
         from coterie.features.exec.receive.lists.batches import deliver_batches
 

@@ -47,8 +47,8 @@ class _Attempt(NamedTuple):
     peer: str
 
 
-def wait_for_run(client: Client, run: str, shown: ShownOutput) -> "RunDocument":
-    """If standard output is a terminal, `shown` gets that of one command as it runs."""
+def wait_for_run(client: Client, run: str, shown: ShownOutput | None) -> "RunDocument":
+    """If standard output is a terminal, any `shown` gets that of one command as it runs."""
     follower = RunFollower(client, run)
     display = Display(client, shown)
     version = 0
@@ -89,7 +89,7 @@ class RunUnfinished(TryLater):
 
 
 class Display:
-    def __init__(self, client: Client, shown: ShownOutput) -> None:
+    def __init__(self, client: Client, shown: ShownOutput | None) -> None:
         self._client = client
         self._shown = shown
         self._output: OutputFollower | None = None
@@ -112,6 +112,8 @@ class Display:
 
     def _follow_output(self, run: "RunDocument") -> None:
         """A program that reads a pipe or a file could not take back what a later try replaces."""
+        if self._shown is None:
+            return
         is_clear = self._has_started or not sys.stderr.isatty()
         if self._output is None and is_clear and run["jobs"][0]["status"] == "running" and sys.stdout.isatty():
             self._output = OutputFollower(self._client, run["run"], self._shown)

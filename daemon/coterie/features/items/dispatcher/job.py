@@ -1,6 +1,6 @@
 """Runs one attempt of a dispatcher, from the journal that it restores to its result."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -40,6 +40,10 @@ LAST_COMMIT_S_MAX: Final = 10.0
 """How long a dispatcher that is being stopped tries to keep the results that it has accepted."""
 
 
+class _NoRoom(Exception):
+    """A run has not started, because this machine could not keep its results until their delivery."""
+
+
 @dataclass(frozen=True, slots=True)
 class DispatcherJobs:
     """`publish` shares a dispatcher's progress, and `scratch` is a directory for temporary files."""
@@ -50,6 +54,7 @@ class DispatcherJobs:
     publish: Callable[[StartTask, BatchProgress], None]
     scratch: Path
     open_state: OpenNamedDirectory
+    explain_lack_of_room: Callable[[], Awaitable[str]]
 
     async def run(self, task: StartTask, log: LogWriter, store: ArtifactStore) -> TaskResult:
         """Raise UserError if another machine should continue."""
@@ -65,6 +70,8 @@ class DispatcherJobs:
                 return await _Attempt(self, run, task, list_blob, items, log, store, files).run()
         except BadMessage as error:
             return TaskResult("failure", reason=f"cannot read the list: {error}")
+        except _NoRoom as error:
+            return TaskResult("failure", {"problem": str(error)}, reason=str(error))
 
     async def read_items(self, archive: Path, files: ExitStack) -> ItemList:
         return await trio.to_thread.run_sync(
@@ -142,6 +149,8 @@ class _Attempt:
             journal = None
         if journal is not None and journal.manifest.run_attempt != self.task.run_attempt:
             journal = await self._drop_lost(journal, warnings.append)
+        if journal is None and journals.node.runs.awaits_delivery(self.known_run):
+            await self._require_room()
         rest = await self._apply_record(journal, warnings.append) if self.items.plan.record_state else None
         plan = self.items.plan
         if journal is None or journal.manifest.total - journal.manifest.added != plan.total:
@@ -161,6 +170,11 @@ class _Attempt:
             journal.add_notice(warning)
         self.log.handle_line(f"{journal.manifest.done:,} of {journal.manifest.total:,} items have already succeeded.")
         return Committer(self.task, journal, saves, journals.run_blobs, self.jobs.scratch)
+
+    async def _require_room(self) -> None:
+        if problem := await self.jobs.explain_lack_of_room():
+            self.log.handle_line(f"##[error]{problem}")
+            raise _NoRoom(problem)
 
     async def _drop_lost(self, journal: Journal, warn: Callable[[str], None]) -> Journal | None:
         """Only a user's rerun gives up on results. During a failover, their holders may just be restarting.

@@ -27,6 +27,7 @@ from coterie_protocols.scheduling.named_state.addresses import (
     SUBMITTED_TOPIC,
     Address,
 )
+from coterie_protocols.scheduling.notes import DELIVERED_TOPIC
 
 _LIST_HINT = "see: coterie state list"
 
@@ -202,9 +203,23 @@ class NamedService:
     async def remove(self, address: Address) -> None:
         base = await self.require_changeable(address)
         is_unused = base.record.with_default_ms(0) == Record(default_ms=0)
-        if is_unused and Lineage(self._register, address).find_predecessor() is None:
+        undelivered = self._find_undelivered(address)
+        if is_unused and not undelivered and Lineage(self._register, address).find_predecessor() is None:
             raise NotFound(f"there is no state {format_arguments(self._node, address)}", _LIST_HINT)
         await self._change(base, Record())
+        # Only now can the results of a schedule expire without loss, because its next run repeats their items.
+        await self._node.write_notes(DELIVERED_TOPIC, undelivered)
+
+    def _find_undelivered(self, address: Address) -> dict[str, str]:
+        """Return the notes that release the finished runs of the schedule whose record is this state."""
+        runs = self._node.runs
+        notes: dict[str, str] = {}
+        for run in runs.all:
+            if run.origin is None or not runs.awaits_delivery(run) or not runs.has_ended(run):
+                continue
+            if runs.get_state_access(run, run.origin.workflow).address == address:
+                notes[run.id] = str(runs.get_ended_ms(run))
+        return notes
 
     async def _make_current(self, base: Revision, snapshot: Snapshot) -> None:
         survey = await self._client.survey(base)

@@ -188,7 +188,8 @@ class ListDelivery:
         if run["status"] == "success" and (unfinished or order is None):
             raise UserError("the run's output is incomplete", f"run it again: coterie rerun {self._run}")
         if self._receipt is not None:
-            self._receipt.commit(self._stdout, is_complete=has_all_files)
+            has_all_results = not self._reader.header.get("may_lack_results")
+            self._receipt.commit(self._stdout, is_complete=has_all_files and has_all_results)
         is_success = run["status"] == "success" and has_all_files
         if is_success:
             self._stdout.raise_if_closed()

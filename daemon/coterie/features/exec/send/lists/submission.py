@@ -24,7 +24,7 @@ from coterie.lists.plan import (
     write_plan,
 )
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, PILOT_ACTION, PILOT_LABEL
+from coterie_protocols.names import BATCH_SUFFIX, DISPATCHER_LABEL, KEEP_LABEL, PILOT_ACTION, PILOT_LABEL
 from coterie_protocols.resources import parse_resource_label
 
 
@@ -84,6 +84,8 @@ def build_workflow(
     dispatcher = (replace(builder, labels=()) if may_dispatch_anywhere else builder).build_job([DISPATCHER_STEP])
     dispatcher["runs-on"] = [label for label in dispatcher["runs-on"] if not parse_resource_label(label)]
     dispatcher["runs-on"].append(DISPATCHER_LABEL)
+    if plan.record_state:
+        dispatcher["runs-on"].append(KEEP_LABEL)
     step = builder.build_command("executor")
     del step["run"]
     expected = plan.items_max if is_crawl else plan.total
