@@ -111,17 +111,20 @@ def test_results_are_kept_until_they_are_delivered_or_their_record_is_removed(cl
     assert user.read("news", "--new", "--done", "list.done")[0] == b"a\nb\n"
 
 
-def test_runs_fail_while_undelivered_results_leave_no_room(cluster, user) -> None:
-    user.write("list", "a\n")
-    machine = user.daemon.client.get("/v1/status")["name"]
-    script = "head -c 3000000 /dev/urandom"
-    user.run(*NEVER, "--name", "large", "--each", "list", "--done", "list.done", "--on", machine, "sh", "-c", script)
-    run_night(user, "large")
-    succeed(user.daemon, "config", "set", "keep.disk", "1MiB")
-    until(lambda: user.daemon.client.get("/v1/disk")["bytes_max"], lambda size: size == 2**20, WAIT_S_MAX)
-    assert "no room for more results" in run_night(user, "large", code=1)
-    assert len(user.read("large", "--new", code=1)[0]) == 3_000_000
-    run_night(user, "large")
+def test_runs_fail_while_undelivered_results_leave_no_room(tmp_path_factory, tmp_path) -> None:
+    cluster = ThreeDaemonCluster(tmp_path_factory.mktemp("full"), slots=1, isolation="auto", keep={"disk": "1MiB"})
+    try:
+        user = User(cluster.founder, tmp_path / "ann")
+        user.write("list", "a\n")
+        machine = user.daemon.client.status()["name"]
+        options = ("--name", "large", "--each", "list", "--done", "list.done", "--on", machine)
+        user.run(*NEVER, *options, "sh", "-c", "head -c 3000000 /dev/urandom")
+        run_night(user, "large")
+        assert "no room for more results" in run_night(user, "large", code=1)
+        assert len(user.read("large", "--new", code=1)[0]) == 3_000_000
+        run_night(user, "large")
+    finally:
+        cluster.kill()
 
 
 def test_a_schedule_that_could_never_see_a_new_file_is_refused(user) -> None:
