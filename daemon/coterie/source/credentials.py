@@ -38,8 +38,11 @@ def has_credentials(path: str) -> bool:
     try:
         if not stat.S_ISREG(os.lstat(path).st_mode):
             return False
-        with open(path, "rb", buffering=0) as file:
-            start = file.read(KEY_SEARCH_BYTES)
+        descriptor = os.open(path, os.O_RDONLY)  # a file object would double the cost
+        try:
+            start = os.read(descriptor, KEY_SEARCH_BYTES)
+        finally:
+            os.close(descriptor)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False
     if path.endswith(_INSTALLER_SETTINGS) and _LOGIN.search(start):

@@ -1,6 +1,7 @@
 """Lists the files of a source tree that no ignore rule matches. In a repository, Git applies the rules."""
 
 import os
+import stat
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from enum import Enum, auto
@@ -58,14 +59,19 @@ def _list_in_git(root: Path, prefix: str, depth: int) -> Iterator[tuple[str, Tra
     output = run_git_if_repository(root, "ls-files", "-cov", "--exclude-standard", "-z") or ""
     for entry in dict.fromkeys(output.split("\0")[:-1]):
         name = entry[2:].rstrip("/")
-        path = f"{root}/{name}"  # a Path would cost more than the system calls
-        if not os.path.lexists(path):
+        tracking = read_tag(entry)
+        if tracking is Tracking.UNTRACKED and not entry.endswith("/"):  # Git has just seen this file on the disk
+            yield prefix + name, tracking
             continue
-        if os.path.isdir(path) and not os.path.islink(path):
-            if depth and os.path.exists(f"{path}/.git"):
-                yield from _list_in_git(Path(path), f"{prefix}{name}/", depth - 1)
-        else:
-            yield prefix + name, read_tag(entry)
+        path = f"{root}/{name}"  # a Path would cost more than the system call
+        try:
+            mode = os.lstat(path).st_mode
+        except OSError:  # only the index has it
+            continue
+        if not stat.S_ISDIR(mode):
+            yield prefix + name, tracking
+        elif depth and os.path.exists(f"{path}/.git"):
+            yield from _list_in_git(Path(path), f"{prefix}{name}/", depth - 1)
 
 
 def _list_outside_git(root: Path) -> Iterator[tuple[str, Tracking]]:
@@ -74,8 +80,11 @@ def _list_outside_git(root: Path) -> Iterator[tuple[str, Tracking]]:
     for name, is_directory in walk(root, is_skipped=_is_git_entry, is_entered=entered.__contains__):
         if ignore_files.ignores(name, is_directory=is_directory):
             continue
+        if not is_directory:
+            yield name, Tracking.UNTRACKED
+            continue
         path = f"{root}/{name}"
-        if not is_directory or is_venv(path) or not os.access(path, os.R_OK):
+        if is_venv(path) or not os.access(path, os.R_OK):
             yield name, Tracking.UNTRACKED
         elif is_clone(path):
             yield from _list_in_git(Path(path), f"{name}/", SUBMODULE_DEPTH_MAX)

@@ -19,6 +19,7 @@ from typing import Final
 from coterie.source.credentials import has_credentials, has_credentials_name
 from coterie.source.data_directories import DataDirectories
 from coterie.source.exclusions import parse_exclusion
+from coterie.source.file_lookups import FileLookups
 from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.listing import Tracking, list_below, list_unignored
 from coterie.source.patterns import Patterns
@@ -41,6 +42,7 @@ class Outgoing:
     ) -> None:
         self.root = root
         self.included = included
+        self.lookups = FileLookups(root)
         self.requested = {os.path.relpath(path, root) for path in included if os.path.isfile(path)}
         """The files that the user has included one by one."""
         self.withheld: dict[str, str] = {}
@@ -58,6 +60,10 @@ class Outgoing:
         """The files of the source tree, before exclusions and credentials are left out."""
         return {name: tracking for name, tracking in list_unignored(self.root) if not self._data_dirs.contains(name)}
 
+    @cached_property
+    def _unhidden_tracked(self) -> set[str]:
+        return {name for name, tracking in self.sources.items() if tracking is Tracking.TRACKED}
+
     def is_tracked(self, name: str) -> bool:
         return self.sources.get(name, Tracking.UNTRACKED) is not Tracking.UNTRACKED
 
@@ -68,7 +74,7 @@ class Outgoing:
                 yield name, is_directory
 
     def is_private(self, name: str) -> bool:
-        return is_in_git(Path(name)) or self._data_dirs.contains(name)
+        return is_in_git(name) or self._data_dirs.contains(name)
 
     @property
     def has_exclusions(self) -> bool:
@@ -110,6 +116,8 @@ class Outgoing:
 
         If the sender `follows_links`, a name is also judged by the file that it leads to.
         """
+        if not names:
+            return {}
         targets = {name: self.resolve(name) for name in names} if follows_links else {}
         reasons = self._explain_credentials({*names, *targets.values()})
         found: dict[str, str] = {}
@@ -123,8 +131,8 @@ class Outgoing:
         return found
 
     def _explain_credentials(self, names: set[str]) -> dict[str, str]:
-        untracked = [name for name in names if self.sources.get(name) is not Tracking.TRACKED]
-        reasons = dict.fromkeys(self.select_credentials(untracked) & names, CREDENTIALS_REASON)
+        untracked = names - self._unhidden_tracked
+        reasons = dict.fromkeys(self.select_credentials(untracked), CREDENTIALS_REASON)
         value_files = {name for name in names if is_default_value_file(name)}
         value_files |= names & find_value_files(self.root, self._secret_files, names)
         value_files |= names & {os.path.relpath(path.resolve(), self._real_root) for path in self._secret_files}
@@ -139,7 +147,7 @@ class Outgoing:
 
     def resolve(self, name: str) -> str:
         """Return the name without links. Most files are no links themselves, and share their directory with many."""
-        if os.path.islink(f"{self.root}/{name}"):
+        if self.lookups.is_link(name):
             return os.path.relpath(os.path.realpath(f"{self.root}/{name}"), self._real_root)
         directory, _, last_part = name.rpartition("/")
         if directory not in self._real_directories:

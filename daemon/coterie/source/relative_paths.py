@@ -5,11 +5,15 @@ from pathlib import PurePath
 
 
 def is_within(name: str, directories: Iterable[str]) -> bool:
-    return any(f"{name}/".startswith(f"{directory}/") for directory in directories)
+    path = f"{name}/"
+    for directory in directories:  # noqa: SIM110 - this runs for every file, and `any` takes several times as long
+        if path.startswith(f"{directory}/"):
+            return True
+    return False
 
 
-def is_in_git(path: PurePath) -> bool:
-    return ".git" in map(str.lower, path.parts)
+def is_in_git(path: PurePath | str) -> bool:
+    return "/.git/" in f"/{path}/".lower()
 
 
 def list_parents(names: Iterable[str]) -> set[str]:

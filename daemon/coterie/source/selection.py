@@ -4,16 +4,16 @@ import glob
 import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 
 from coterie.source.attributes import Attributes
 from coterie.source.credentials import UV_SETTINGS
 from coterie.source.extraction import stays_inside
-from coterie.source.file_identity import FileIdentity, identify_file
+from coterie.source.file_identity import FileIdentity
 from coterie.source.home_directories import contains_home
 from coterie.source.outgoing import Outgoing
 from coterie.source.patterns import Patterns
+from coterie.source.relative_names import RelativeNames
 from coterie.source.relative_paths import is_within, list_parents
 from coterie.source.tree import PackResult, pack_files
 from coterie.source.work_tree import BYTES_MAX
@@ -35,7 +35,8 @@ class Selection(Outgoing):
         self.omitted = list(omitted)
         self.own_outputs: Collection[FileIdentity] = ()
         """The files that the submitter writes, such as its standard output. They travel only if they are included."""
-        self._identities: dict[str, FileIdentity | None] = {}
+        self._from_root = RelativeNames(root)
+        self._from_here = RelativeNames(".")
         self.included_directories: list[str] = []
         self.unbranched: Collection[str] = ()
         """With `--branch`, the sources that stay behind because no branch would have them."""
@@ -51,18 +52,12 @@ class Selection(Outgoing):
     def contains(self, path: str) -> bool:
         return not is_within(os.path.relpath(path, self.root), [".."])
 
-    def identify(self, name: str) -> FileIdentity | None:
-        """Return None unless the name leads to a regular file. Only the first call for a name reads the disk."""
-        if name not in self._identities:
-            self._identities[name] = identify_file(f"{self.root}/{name}")
-        return self._identities[name]
-
     def is_own_output(self, name: str) -> bool:
-        return bool(self.own_outputs) and self.identify(name) in self.own_outputs
+        return bool(self.own_outputs) and self.lookups.identify(name) in self.own_outputs
 
     def is_private_or_output(self, path: str) -> bool:
         """Return whether a file never travels with the others, wherever it is."""
-        name = os.path.relpath(path, self.root)
+        name = self._from_root.relate(path)
         return is_within(name, self.omitted) or self.is_private(name)
 
     def find_unused_exclusions(self, inputs: Collection[str] = ()) -> list[str]:
@@ -77,15 +72,16 @@ class Selection(Outgoing):
         return unused
 
     def to_name(self, path: str) -> str:
-        name = os.path.relpath(path, self.root)
+        name = self._from_root.relate(path)
         if is_within(name, [".."]):
-            raise UserError(
-                f"{path} is outside the source tree, {self.root}", "run this in a directory that contains it"
-            )
+            raise self._build_outside_error(path)
         return name
 
+    def _build_outside_error(self, path: str) -> UserError:
+        return UserError(f"{path} is outside the source tree, {self.root}", "run this in a directory that contains it")
+
     def to_item(self, name: str) -> str:
-        path = os.path.relpath(self.root / name)
+        path = self._from_here.relate(f"{self.root}/{name}")
         return f"./{path}" if path.startswith("-") else path
 
     def match_files(self, option: str, pattern: str, *, may_be_outside: bool = False) -> list[str]:
@@ -106,9 +102,18 @@ class Selection(Outgoing):
         if os.path.isdir(pattern):
             refuse_home(pattern)
             paths = [f"{self.root}/{name}" for name, _ in self.list_directory(os.path.relpath(pattern, self.root))]
-        to_name = partial(os.path.relpath, start=self.root) if may_be_outside else self.to_name
-        names = (to_name(path) for path in paths if os.path.isfile(path))
-        return sorted(name for name in names if not is_within(name, self.omitted) and not self.is_private(name))
+        names: list[str] = []
+        for path in paths:
+            name = self._from_root.relate(path)
+            # With `..` after a link, the path and the name can be different files.
+            is_file = os.path.isfile(path) if ".." in path else self.lookups.identify(name) is not None
+            if not is_file or is_within(name, self.omitted):
+                continue
+            if not may_be_outside and name.startswith("../"):
+                raise self._build_outside_error(path)
+            if not self.is_private(name):
+                names.append(name)
+        return sorted(names)
 
     def match_included(self, optional: Collection[str] = ()) -> list[str]:
         """Return the files to add to the tree. The `optional` patterns need not match."""
@@ -160,10 +165,9 @@ class Selection(Outgoing):
 
     def has_content(self, name: str, packed: Collection[str]) -> bool:
         """A link can stand for its content only if it leads straight to a file that is `packed`."""
-        path = f"{self.root}/{name}"
-        if name in self.followed or not os.path.islink(path):
+        if name in self.followed or not self.lookups.is_link(name):
             return True
-        link = os.readlink(path)
+        link = os.readlink(f"{self.root}/{name}")
         target = os.path.normpath(os.path.join(os.path.dirname(name), link))
         return stays_inside(name, link) and target in packed and not os.path.islink(self.root / target)
 

@@ -19,7 +19,7 @@ def find_value_files(root: Path, explicit: Iterable[Path] = (), names: Iterable[
     both the link and its target are returned.
     """
     top = Path(os.path.realpath(root))
-    directories = {"", *map(os.path.dirname, names)}
+    directories = {"", *(name.rpartition("/")[0] for name in names)}
     defaults = (root.joinpath(directory, name) for directory in directories for name in DEFAULT_VALUE_FILES)
     files = [path for path in (*defaults, *explicit) if os.path.isfile(path)]
     locations = [

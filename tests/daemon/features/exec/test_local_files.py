@@ -131,6 +131,21 @@ def test_the_record_of_0_6_still_counts(tmp_path) -> None:
     assert list(read_deliveries(tmp_path)) == ["out/a"]
 
 
+def test_successive_deliveries_share_the_search_for_deleted_files(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("coterie.features.exec.local.delivery_log.CHECKED_NAMES_MIN", 1)
+    deliver(tmp_path, [file(f"out/{name}", "text") for name in "bcdefg"])
+    for name in "bcdefg":
+        (tmp_path / "out" / name).unlink()
+    deliver(tmp_path, [file("out/a", "text")])
+    assert list(read_deliveries(tmp_path)) == ["out/a", "out/d", "out/e", "out/f", "out/g"]
+    deliver(tmp_path, [file("out/h", "text"), file("out/i", "text")])
+    assert list(read_deliveries(tmp_path)) == ["out/a", "out/h", "out/i"]
+    (tmp_path / "out" / "a").unlink()
+    for _ in range(2):
+        deliver(tmp_path, [file("out/h", "text")])
+    assert list(read_deliveries(tmp_path)) == ["out/h", "out/i"]
+
+
 def test_a_damaged_record_only_requires_force(tmp_path) -> None:
     deliver(tmp_path, [file("out/a", "first")])
     record = locate_record(f"files {tmp_path}")

@@ -18,12 +18,15 @@ from coterie.system.disk import make_private_dir, translate_disk_errors
 from coterie_protocols.errors import UserError
 
 LOCK_WAIT_S_MAX: Final = 60.0
+CHECKED_NAMES_MIN: Final = 2000
+"""How many names a delivery checks for deleted files, in addition to two for each name that it has recorded."""
 _SUFFIX: Final = ".v1.sqlite"
 _SCHEMA: Final = """
 PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
 CREATE TABLE IF NOT EXISTS files (name BLOB PRIMARY KEY, digest TEXT, previous TEXT, has_old_journal) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS drafts (pid INTEGER PRIMARY KEY, name BLOB);
+CREATE TABLE IF NOT EXISTS checked (id INTEGER PRIMARY KEY, last_name BLOB);
 """
 """Names are blobs, because they need not be UTF-8."""
 _CURRENT_SCHEMA: Final = """
@@ -78,6 +81,7 @@ class DeliveryLog:
             path.unlink()  # the user then needs --force, as for any file of unknown origin
             self._database = _connect(str(path), _SCHEMA)
         self._current = _connect("", _CURRENT_SCHEMA)  # a temporary file
+        self._recorded_count = 0
         self.ignores_case = False
         """Whether names that differ only in case have one claim."""
         if record.exists():  # of release 0.6.0
@@ -102,11 +106,21 @@ class DeliveryLog:
 
     def record(self, name: str, delivered: Delivered) -> None:
         self._database.execute("REPLACE INTO files VALUES (?, ?, ?, ?)", (os.fsencode(name), *delivered))
+        self._recorded_count += 1
 
     def forget_missing(self, top: Path) -> None:
+        """Check the names after those that the previous delivery has checked, and start again after the last.
+
+        The cost thus depends on this delivery and not on all earlier ones, but the checks outpace the new names.
+        """
+        count = CHECKED_NAMES_MIN + 2 * self._recorded_count
+        (start,) = self._database.execute("SELECT last_name FROM checked").fetchone() or (b"",)
+        query = "SELECT max(name), count(*) FROM (SELECT name FROM files WHERE name > ? ORDER BY name LIMIT ?)"
+        end, found = self._database.execute(query, (start, count)).fetchone()
         prefix = os.fsencode(top) + b"/"
         self._database.create_function("is_present", 1, lambda name: os.path.lexists(prefix + name))
-        self._database.execute("DELETE FROM files WHERE NOT is_present(name)")
+        self._database.execute("DELETE FROM files WHERE name > ? AND name <= ? AND NOT is_present(name)", (start, end))
+        self._database.execute("REPLACE INTO checked VALUES (0, ?)", (end if found == count else b"",))
 
     def list_names(self) -> Iterator[str]:
         for (name,) in self._database.execute("SELECT name FROM files"):

@@ -66,9 +66,10 @@ class LocalTree(Selection):
 
     @property
     def own_files(self) -> set[str]:
-        """The names of the command's own outputs and of its standard input, among the sources and included files."""
+        """The names of the command's own outputs and of its standard input, outside the output directories."""
         identities = {*self.own_outputs, identify_stream(sys.__stdin__)} - {None}
-        return {name for name in (*self.sources, *self._included_files) if self.identify(name) in identities}
+        sources = (name for name in self.sources if not is_within(name, self._outputs))
+        return {name for name in (*sources, *self._included_files) if self.lookups.identify(name) in identities}
 
     @cached_property
     def _sources_without_records(self) -> set[str]:

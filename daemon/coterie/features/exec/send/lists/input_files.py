@@ -8,7 +8,8 @@ from itertools import chain, takewhile
 from pathlib import Path
 
 from coterie.features.exec.send.tree import LocalTree
-from coterie.source.relative_paths import is_within
+from coterie.source.relative_names import RelativeNames
+from coterie.source.relative_paths import is_within, list_parents
 from coterie.source.selection import build_no_match_error, refuse_home
 from coterie_protocols.errors import UserError, format_truncated_list
 
@@ -67,7 +68,8 @@ class InputFiles:
         if not os.path.isfile(pattern):
             refuse_home(prefix)
         names = tree.match_files("--each-file", pattern, may_be_outside=True)
-        return {name: tree.to_name(os.path.relpath(f"{tree.root}/{name}", prefix)) for name in names}
+        from_prefix = RelativeNames(prefix)
+        return {name: tree.to_name(from_prefix.relate(f"{tree.root}/{name}")) for name in names}
 
     def _add_outside(self, name: str, path: str) -> None:
         if self.outside.setdefault(name, path) != path:
@@ -77,10 +79,11 @@ class InputFiles:
         """An item's file must not take the place of the project's. `packed` has the names of the source tree."""
         if not self.outside:
             return
-        directories = {str(parent) for name in packed for parent in Path(name).parents}
+        directories = list_parents(packed)
+        blocked = [parent for parent in list_parents(self.outside) if parent in packed]
         for name, path in self.outside.items():
-            has_rival = name in packed or name in directories or os.path.isfile(self._tree.root / name)
-            if has_rival or is_within(name, omitted) or any(str(parent) in packed for parent in Path(name).parents):
+            has_rival = name in packed or name in directories or os.path.isfile(f"{self._tree.root}/{name}")
+            if has_rival or is_within(name, omitted) or is_within(name, blocked):
                 raise UserError(
                     f"{path} would be the item {self._tree.to_item(name)}, but the project uses that path",
                     "move the project's file or the --output directory, or run this in another directory",
