@@ -2,6 +2,7 @@
 
 import io
 import json
+import os
 from collections.abc import Sequence
 from contextlib import nullcontext
 from pathlib import Path
@@ -9,7 +10,10 @@ from zipfile import ZipFile
 
 from coterie.features.exec.command import exec_command
 from coterie.features.exec.local.done_file import DoneFile
+from coterie.features.exec.local.records import Destination
 from coterie.features.exec.options import Options
+from coterie.features.exec.receive.outcome import DeliveryOptions
+from coterie.features.exec.repetition.selection import Repetition
 from coterie.features.exec.send.submission import Submission
 
 Machines = Sequence[tuple[str, str]]
@@ -65,11 +69,15 @@ class Submitted:
 
     def __init__(self, command_line: list[str], machines: Machines = UPGRADED) -> None:
         values = exec_command.make_context("exec", command_line).params
-        options = Options.parse({name: values[name] for name in Options.__slots__})
+        options = Options.parse({name: values[name] for name in Options.__slots__ if name in values})
         options.check()
         self._client = FakeClient(machines)
         with DoneFile.open(options.done) if options.done else nullcontext() as done:
-            self._request = Submission(self._client, options, Path(".."), done).upload()
+            submission = Submission(self._client, options, Path(".."), done)
+            if done is not None:
+                delivery = DeliveryOptions(Destination(os.getcwd(), options.outputs), False, None, done=done)
+                Repetition(self._client, options, submission, delivery, Path("..")).select()
+            self._request = submission.upload()
         self.jobs = json.loads(self._request["text"])["jobs"]
 
     @property

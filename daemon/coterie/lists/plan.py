@@ -62,6 +62,8 @@ class Plan:
     """Whether an added item may have a private host. Only the submitter knows the items that a record has removed."""
     items_max: int = 0
     """How many items an attempt of the run may start, or 0."""
+    is_trial: bool = False
+    """Whether added lines are dropped. Their item still counts as one that adds, so the next run repeats it."""
     has_keys: bool = False
     skipped: int = 0
     """How many items of the whole list a record has removed."""

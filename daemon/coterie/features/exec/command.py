@@ -50,14 +50,15 @@ def _parse_quantity(context: click.Context, parameter: click.Parameter, text: st
 
 
 _OPTIONS_BY_TASK: Final = {
-    "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size", "done", "max_items"),
+    "Items": ("each", "each_row", "each_file", "each_chunk", "chunk_size", "max_items"),
+    "Trials": ("first", "dry_run"),
     "Files": ("outputs", "discard", "include", "exclude", "stdin", "batch_size", "force"),
     "Changes to the project": ("apply", "branch", "no_history"),
     "Packages and variables": ("requirements", "setup", "no_cache", "env", "env_file"),
     "Secrets": ("secret", "secret_file", "reveal_secret"),
     "Machines and speed": ("on", "jobs", "rate", "host_rate"),
     "Failures": ("retries", "timeout", "max_failures", "failed", "resume"),
-    "Long and repeated runs": ("detach", "state", "name", "cron"),
+    "Long and repeated runs": ("done", "stale", "detach", "state", "name", "cron"),
 }
 
 
@@ -91,6 +92,11 @@ class _ExecCommand(click.Command):
 @single_option("--chunk-size", metavar="SIZE", help="Lines in a part, or bytes with a unit.  [default: 1MiB]")
 @click.option("--each-file", multiple=True, metavar="PATTERN", help="Run once for each file that matches. Quote it.")
 @_done_option
+@single_option(
+    "--stale", type=click.Choice(["redo", "keep"]), help="Run the items with stale results again, or accept those."
+)
+@single_option("--first", type=click.IntRange(1), metavar="N", help="Run only the first N items that are due.")
+@click.option("--dry-run", is_flag=True, help="Show the first commands, and what is due. Start nothing.")
 @single_option(
     "--max-items",
     type=click.IntRange(1, 5_000_000),
@@ -175,7 +181,7 @@ def exec_command(
     from coterie.features.exec.receive.outcome import DeliveryOptions
     from coterie.features.exec.session import Session
 
-    options = Options.parse({**values, "failed": failed})
+    options = Options.parse({**values, "failed": failed, "is_detached": detach})
     if resume is None:
         options.check()
     elif any(value for name, value in values.items() if name not in ("outputs", "apply", "branch", "done")):
@@ -188,11 +194,11 @@ def exec_command(
     change_target = _find_change_target(options.branch, apply=options.apply)
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json and is_waiting, change_target)
     _require_distinct(options.done, failed)
-    with _open_scratch() as scratch, _open_done(options.done) as done:
-        if done is not None and is_waiting:
-            done.require_lasting_output()
+    is_delivering = is_waiting and not options.dry_run
+    with _open_scratch() as scratch, _open_done(options.done, is_read_only=options.dry_run) as done:
         session = Session(_get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
-        code = session.start(options) if resume is None else session.resume(resume)
+        with session.keep_output(is_partial=options.first is not None) if is_delivering else nullcontext():
+            code = session.start(options) if resume is None else session.resume(resume)
     context.exit(code)
 
 
@@ -268,18 +274,17 @@ def output_command(
     delivery = DeliveryOptions(destination, force, failed, unordered, as_json, change_target, writes_files=not no_files)
     _require_distinct(done, failed)
     with _open_scratch() as scratch, _open_done(done) as done_file:
-        if done_file is not None:
-            done_file.require_lasting_output()
         delivery = replace(delivery, done=done_file, is_reading=True)
         session = Session(_get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
-        if left is not None:
-            code = session.fetch_left(target, left)
-        elif new and target:
-            code = session.read_new(target, skip, follow=follow)
-        elif since and target:
-            code = session.read_since(target, since, follow=follow)
-        else:
-            code = session.read(target, follow=follow)
+        with session.keep_output():
+            if left is not None:
+                code = session.fetch_left(target, left)
+            elif new and target:
+                code = session.read_new(target, skip, follow=follow)
+            elif since and target:
+                code = session.read_since(target, since, follow=follow)
+            else:
+                code = session.read(target, follow=follow)
     context.exit(code)
 
 
@@ -300,12 +305,12 @@ def _require_distinct(done: Path | None, failed: Path | None) -> None:
         raise UserError(f"--failed would overwrite the record {done}", "name another file")
 
 
-def _open_done(path: Path | None) -> "AbstractContextManager[DoneFile | None]":
+def _open_done(path: Path | None, *, is_read_only: bool = False) -> "AbstractContextManager[DoneFile | None]":
     if path is None:
         return nullcontext()
     from coterie.features.exec.local.done_file import DoneFile
 
-    return DoneFile.open(path)
+    return DoneFile.open(path, is_read_only=is_read_only)
 
 
 def _find_change_target(branch: str | None, *, apply: bool) -> "ChangeTarget | None":

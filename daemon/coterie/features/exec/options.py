@@ -8,12 +8,15 @@ from dataclasses import dataclass, replace
 from fractions import Fraction
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from coterie.source.home_directories import contains_home
 from coterie.source.relative_paths import is_in_git, is_within
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
+
+FAILED_SUFFIX: Final = ".failed"
+"""Of the directory beside an output directory that has the files of failed items."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,6 +100,10 @@ class Options:
     host_rate: float | None = None
     max_items: int | None = None
     take_over: bool = False
+    stale: str | None = None
+    first: int | None = None
+    dry_run: bool = False
+    is_detached: bool = False
 
     @classmethod
     def parse(cls, values: Mapping[str, Any]) -> "Options":
@@ -181,6 +188,10 @@ class Options:
                 raise UserError(f"{option} applies to items", "add --each or --each-file")
             if self.is_grouped:
                 raise UserError(f"{option} cannot be used if items share an output directory", "omit --batch-size")
+        if self.stale and not self.done:
+            raise UserError("--stale applies to the results that --done has recorded", "add --done FILE, or omit it")
+        if self.first and (not self.has_items or self.cron is not None):
+            raise UserError("--first applies to a list that runs now", "add --each or --each-file, and omit --cron")
         if self.host_rate and (self.each_file or self.each_chunk):
             raise UserError("--host-rate applies to lines and rows that have a URL", "use --rate")
         if self.cron is not None and not self.name:

@@ -4,7 +4,7 @@ import os
 import shlex
 import sys
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -17,7 +17,6 @@ from coterie.cli.render.output import print_for_scripts, print_json, print_messa
 from coterie.cli.render.status_line import STATUS_LINE
 from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import RequestRejected
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.local.records import Destination, read_record, write_record
 from coterie.features.exec.options import Options
@@ -40,6 +39,7 @@ if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
     from coterie.features.exec.documents import ExecRunDocument
     from coterie.features.exec.local.collection import Receipt
+    from coterie.features.exec.send.submission import Submission
     from coterie.formats.documents import RunDocument
 
 INTERRUPTED: Final = 130
@@ -63,23 +63,51 @@ class Session:
             problem = f"{self.delivery.list_options} cannot be used to wait for one command"
             raise UserError(problem, "add --each or --each-file, or omit it")
         submission = Submission(self.client, options, self.scratch, done)
+        repetition = None
+        if done is not None:
+            from coterie.features.exec.repetition.selection import Repetition  # slow to import
+
+            repetition = Repetition(self.client, options, submission, self.delivery, self.scratch)
+        review = repetition.select() if repetition else None
+        if options.dry_run:
+            from coterie.features.exec.dry_run import print_dry_run
+
+            print_dry_run(submission, review, has_items=options.has_items, as_json=self.as_json)
+            return 0
+        code = self._submit(options, submission)
+        if repetition is not None and not code:
+            repetition.drop_outdated_chunks()
+        return code
+
+    def keep_output(self, *, is_partial: bool = False) -> AbstractContextManager[None]:
+        """Enclose the other methods, if they deliver results. See `earlier_output.py`."""
+        delivery = self.delivery
+        if delivery.done is None:
+            return nullcontext()
+        from coterie.features.exec.receive.lists.earlier_output import keep_output
+
+        stdout = delivery.shown.stdout
+        return keep_output(
+            self.client, delivery.done, stdout, self.scratch, as_json=delivery.as_json, is_partial=is_partial
+        )
+
+    def _submit(self, options: Options, submission: "Submission") -> int:
+        done = self.delivery.done
         if options.has_items and not submission.item_count:
             print_message(
                 f"{'all items are done' if submission.items else 'the list has no items'}, so nothing was started"
             )
-            if done is not None:
-                done.check_output(self.delivery.shown.stdout)
             if self.delivery.failed_file is not None:
                 self.delivery.failed_file.write_bytes(b"")
             return 1 if self.detach or options.cron else 0
-        with _hold_project(self.delivery.change_target):
+        is_continued = done is not None and bool(done.record.results) and not submission.subset.pending
+        numbers = (position + 1 for position in submission.subset.positions) if is_continued else None
+        with _hold_project(self.delivery.change_target, numbers):
             show_status("packing and sending the files")
             request = submission.upload()
             STATUS_LINE.clear()
         if options.cron:
             return self._register(str(options.name), request)
-        if done is not None and done.record.attended_run:
-            self._cancel_abandoned(done.record.attended_run)
         run = self.client.submit(request)
         if done is not None and not self.detach:
             done.note_attended(run["run"])
@@ -97,18 +125,6 @@ class Session:
         elif request["artifacts"]:
             threading.Thread(target=secure_inputs, args=(self.client, run["run"], state_name), daemon=True).start()
         return replace(self, delivery=replace(self.delivery, change_target=target, first_run=run["run"]))._finish(run)
-
-    def _cancel_abandoned(self, run_id: str) -> None:
-        """Its command has ended, because this one has the record. Both runs would start the same items."""
-        try:
-            run = self.client.run(run_id)
-        except RequestRejected:  # it has expired, or belongs to another coterie
-            return
-        if run["status"] not in RUN_FINISHED:
-            self.client.cancel(run_id, "another command continues its record")
-            print_message(
-                f"cancelled run {run_id[:RUN_CHARS_SHOWN]}, which an earlier command with this record has left"
-            )
 
     def _register(self, name: str, request: dict[str, Any]) -> int:
         registration = self.client.register({"name": name, "overlap": "skip", "submit": request})
@@ -135,6 +151,8 @@ class Session:
         if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
             wait_until_stopped(self.client, run)
             run = self.client.rerun(run["run"], {"failed": True, "job": STEP if run["kind"] == "list" else None})
+        if self.delivery.done is not None and not self.detach:
+            self.delivery.done.note_attended(found["first_run"])
         return replace(self, delivery=self._recall_delivery(found))._finish(run)
 
     def read(self, target: str | None, *, follow: bool) -> int:
@@ -315,7 +333,7 @@ class Session:
         print_success(f"done on {name_machine(self.client, run['jobs'][0]['peer'] or '')} in {duration}")
 
 
-def _hold_project(target: "ChangeTarget | None") -> AbstractContextManager[None]:
+def _hold_project(target: "ChangeTarget | None", numbers: Iterable[int] | None) -> AbstractContextManager[None]:
     """The submitted tree must not have a part of another run's change."""
     if target is None:
         return nullcontext()
@@ -323,7 +341,7 @@ def _hold_project(target: "ChangeTarget | None") -> AbstractContextManager[None]
     from coterie.features.exec.send.repository import require_free_prefix
 
     if target.prefix:
-        require_free_prefix(target)
+        require_free_prefix(target, numbers)
     return lock_project(Path(target.root))
 
 

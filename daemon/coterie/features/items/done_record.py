@@ -1,17 +1,20 @@
-"""The record of `--done`: which items are finished, and which were added but are not. See SPEC.md section 7.16.
+"""The record of `--done`: which items are finished, what their results depend on, and which added items are not.
 
-It is JSON Lines, and is only appended to. The line of an item follows those of the items that it has added, so a
-record that is cut off anywhere can only repeat items. Commands import this module, so it must load quickly.
+It is JSON Lines, and is only appended to. The line of an item follows those of its dependencies and of the items that
+it has added, so a record that is cut off anywhere can only repeat items. See SPEC.md section 7.16.
+
+Commands import this module, so it must load quickly.
 """
 
 import hashlib
 import json
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
-from itertools import chain, islice
-from typing import IO, Any, Final
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import IO, Any, Final, NamedTuple
 
-from coterie.lists.plan import KEY_BYTES, Item, Plan
+from coterie.features.items.recipe import Recipe
+from coterie.lists.plan import KEY_BYTES
 from coterie.lists.records import Row, find_line_problem
 from coterie_protocols.errors import UserError
 
@@ -19,8 +22,9 @@ HEADER: Final = b'{"format": "coterie.done/1"}\n'
 STATE_FILE: Final = "record.done"
 """In the named state of a schedule."""
 LINE_BYTES_MAX: Final = 64 * 1024**2
+SLOT_BYTES: Final = KEY_BYTES // 2
+"""The start of a key is the item's *slot*, which all versions of a file share. A slot has at most one result."""
 _FORMAT_PREFIX: Final = b'{"format": "coterie.done/'
-_HALF_KEY_BYTES: Final = KEY_BYTES // 2
 _BOM: Final = b"\xef\xbb\xbf"
 
 
@@ -29,9 +33,9 @@ def compute_key(*parts: str) -> bytes:
     return hashlib.sha256("\0".join(parts).encode(errors="surrogatepass")).digest()[:KEY_BYTES]
 
 
-def compute_file_key(item: str, content_digest: str) -> bytes:
-    """The first half depends only on the path, so that a record can tell which keys are versions of one file."""
-    return compute_key(item, "file")[:_HALF_KEY_BYTES] + compute_key(item, "file", content_digest)[_HALF_KEY_BYTES:]
+def compute_file_key(place: str, item: str, content_digest: str) -> bytes:
+    """`place` is the file's path as seen from the record, and `item` as the command sees it."""
+    return compute_key(place, "file")[:SLOT_BYTES] + compute_key(item, "file", content_digest)[SLOT_BYTES:]
 
 
 def has_header(file: IO[bytes]) -> bool:
@@ -42,31 +46,96 @@ def encode_line(**fields: object) -> bytes:
     return json.dumps(fields).encode() + b"\n"
 
 
+class Result(NamedTuple):
+    """A finished item. The fields after the key have the names that they have in its line."""
+
+    key: bytes
+    item: str
+    run: str = ""
+    recipe: str = ""
+    """The name of its `Dependencies`, or empty for a result of 0.7.0."""
+    files: Sequence[str] = ()
+    """Relative to the record's directory."""
+    printed: bool = False
+    adds: bool = False
+    """Whether the item has ever added others."""
+    number: int = 0
+    """The `{#}` of an added item."""
+    listed: int = 0
+    """The `{#}` of any other."""
+    source: str = ""
+    """The file of a chunk."""
+    failed: bool = False
+    overwritten: bool = False
+    """Whether one of its files may have been replaced since."""
+
+    def encode(self) -> bytes:
+        facts = {name: fact for name, fact in zip(self._fields[2:], self[2:], strict=True) if fact}
+        return encode_line(done=self.key.hex(), item=self.item, **facts)
+
+
+@dataclass(slots=True)
+class Dependencies:
+    """What the results of one recipe depend on."""
+
+    settings: dict[str, str] = field(default_factory=dict[str, str])
+    files: dict[str, str] = field(default_factory=dict[str, str])
+    is_whole: bool = False
+    """Whether `files` is the whole tree, so that a new file counts too."""
+
+
+class Edit(NamedTuple):
+    """The digests of a file before and after `--apply`. An empty one means that there is no such file."""
+
+    old: str
+    new: str
+
+
+class Output(NamedTuple):
+    """The file that was standard output, when the last items were recorded."""
+
+    inode: int
+    size: int
+    path: str = ""
+    is_partial: bool = False
+    """Whether it was emptied, and has not got the earlier output back yet."""
+
+
 @dataclass(slots=True)
 class DoneRecord:
-    finished: dict[bytes, bool] = field(default_factory=dict[bytes, bool])
-    """Whether each finished item has ever added others, by its key."""
+    """The methods that change it return the lines to append."""
+
+    results: dict[bytes, Result] = field(default_factory=dict[bytes, Result])
+    """By slot."""
     pending: dict[bytes, str] = field(default_factory=dict[bytes, str])
     """The items that were added, and are not finished."""
     tried: set[bytes] = field(default_factory=set[bytes])
     """The items that have failed, and have never finished."""
-    versions: dict[bytes, bytes] = field(default_factory=dict[bytes, bytes])
-    """The last key with each first half. Only that version of a file is finished, because it has the results."""
     last_number: int = 0
     """The greatest `{#}` of a finished item that was added."""
-    deliveries: set[tuple[bytes, str]] = field(default_factory=set[tuple[bytes, str]])
-    """Each listed item that adds others, with each run that has delivered it."""
-    writers: dict[str, str] = field(default_factory=dict[str, str])
-    """The item that has written each file."""
-    open_runs: dict[str, None] = field(default_factory=dict[str, None])
-    """The runs of a schedule that have begun, and whose results are not in the record yet."""
-    has_printed: bool = False
-    command: str = ""
-    """A digest of the last command."""
+    superseded: set[tuple[bytes, str]] = field(default_factory=set[tuple[bytes, str]])
+    """The key and the run of each result that another has replaced."""
+    shown: set[tuple[bytes, str]] = field(default_factory=set[tuple[bytes, str]])
+    """The same for each result whose output was delivered before its change."""
+    dependencies: dict[str, Dependencies] = field(default_factory=dict[str, Dependencies])
+    adopted: str = ""
+    """The recipe that stands for that of the results of 0.7.0."""
+    own_files: set[str] = field(default_factory=set[str])
+    """Those of all recipes."""
+    edits: dict[tuple[bytes, str], dict[str, Edit]] = field(default_factory=dict[tuple[bytes, str], dict[str, Edit]])
+    """By the key and the run of their result."""
+    origins: dict[tuple[str, str], str] = field(default_factory=dict[tuple[str, str], str])
+    """For a name and a digest that edits have led to, the digest before the first of them."""
+    created: set[str] = field(default_factory=set[str])
+    """The files that edits have created."""
+    open_runs: dict[str, str] = field(default_factory=dict[str, str])
+    """The recipe of each run of a schedule that has begun, and whose results are not in the record yet."""
     attended_run: str = ""
-    """The last run for which a command with this record has waited."""
-    output: tuple[int, int] | None = None
-    """The inode and the size of the file that was standard output, when the last items were recorded."""
+    """The last run for which a command with this record has waited, until all its results have been dealt with."""
+    is_attended_open: bool = False
+    """Whether that run can have results to deliver. Records of 0.7.0 do not say."""
+    output: Output | None = None
+    output_paths: set[str] = field(default_factory=set[str])
 
     @classmethod
     def read(cls, file: IO[bytes], name: str) -> "DoneRecord":
@@ -96,99 +165,155 @@ class DoneRecord:
         return record
 
     def apply(self, line: bytes) -> None:
-        fields: dict[str, Any] = json.loads(line.strip() or b"{}")
+        fields: dict[str, Any] = json.loads(line.decode().strip() or "{}")
         if "done" in fields:
-            self._finish(bytes.fromhex(fields["done"]), fields)
+            self._finish(self._decode_result(fields))
         elif "added" in fields:
             if find_line_problem(fields["added"]):
                 raise ValueError("no item can add this")
             key = compute_key(fields["added"])
-            if key not in self.finished:
+            if self.find(key) is None:
                 self.pending[key] = fields["added"]
         elif "tried" in fields:
             self.tried.add(bytes.fromhex(fields["tried"]))
-        elif "attended" in fields:
+        elif "dropped" in fields:
+            self._remove(bytes.fromhex(fields["dropped"])[:SLOT_BYTES])
+        elif "shown" in fields:
+            self.shown.add((bytes.fromhex(fields["shown"]), str(fields["run"])))
+        elif "edited" in fields:
+            self._apply_edits(bytes.fromhex(fields["edited"]), str(fields["run"]), fields["files"])
+        elif "depends" in fields:
+            self._apply_dependencies(fields)
+        else:
+            self._apply_context(fields)
+
+    def _apply_context(self, fields: dict[str, Any]) -> None:
+        if "attended" in fields:
             self.attended_run = str(fields["attended"])
+            self.is_attended_open = bool(fields.get("open"))
+        elif "adopted" in fields:
+            self.adopted = str(fields["adopted"])
         elif "begun" in fields:
-            self.open_runs[str(fields["begun"])] = None
+            self.open_runs[str(fields["begun"])] = str(fields.get("recipe", ""))
         elif "ended" in fields:
             self.open_runs.pop(fields["ended"], None)
         elif "output" in fields:
             inode, size = fields["output"]
-            self.output = int(inode), int(size)
-        self.command = fields.get("command", self.command)
+            self.output = Output(int(inode), int(size), str(fields.get("path", "")), bool(fields.get("partial")))
+            self.output_paths.add(self.output.path)
 
-    def _finish(self, key: bytes, fields: dict[str, Any]) -> None:
-        self.finished[key] = self.finished.get(key, False) or bool(fields.get("adds"))
-        self.pending.pop(key, None)
-        self.tried.discard(key)
-        self.last_number = max(self.last_number, int(fields.get("number", 0)))
-        if key.startswith(compute_key(fields.get("item", ""), "file")[:_HALF_KEY_BYTES]):
-            self._replace_version(key)
-        self.has_printed |= bool(fields.get("printed"))
-        if "run" in fields:
-            self.deliveries.add((key, fields["run"]))
-        for name in fields.get("files", ()):
-            self.writers[name] = fields["item"]
-
-    def _replace_version(self, key: bytes) -> None:
-        earlier = self.versions.get(key[:_HALF_KEY_BYTES], key)
-        if earlier != key:
-            del self.finished[earlier]
-        self.versions[key[:_HALF_KEY_BYTES]] = key
-
-    def skips(self, key: bytes) -> bool:
-        """A listed item that has added others runs again, because it may add new ones."""
-        return self.finished.get(key) is False
-
-    def has_result(self, row: Row, run: str) -> bool:
-        key = bytes.fromhex(row.key)
-        return self.skips(key) or (key in self.finished and (row.is_added or (key, run) in self.deliveries))
-
-    def add_result(self, row: Row, run: str, files: Sequence[str] = ()) -> bytes:
-        """Return the lines to append."""
-        key = bytes.fromhex(row.key)
-        if row.error and not row.is_final:
-            line = b"" if key in self.finished or key in self.tried else encode_line(tried=row.key)
-            self.apply(line)
-            return line
-        adds = row.has_added or self.finished.get(key, False)
-        facts = {
-            "adds": adds,
-            "run": run if adds and not row.is_added else "",
-            "printed": bool(row.stdout_size and not row.error),
-            "failed": row.is_final,
-            "files": files,
-            "number": row.number if row.is_added else 0,
-        }
-        lines = [encode_line(added=text) for text in row.added]
-        lines.append(encode_line(done=row.key, item=row.item, **{name: fact for name, fact in facts.items() if fact}))
-        for line in lines:
-            self.apply(line)
-        return b"".join(lines)
-
-    def plan_rest(self, plan: Plan, listed_keys: Sequence[bytes]) -> tuple[Plan, list[Item]]:
-        """Return the plan for the unfinished items of a whole list, and the added items that follow those."""
-        selected = [key for key in listed_keys if not self.skips(key)]
-        skipped = len(listed_keys) - len(selected)
-        # An added item must not get the number of a finished one, whose files may be named after it.
-        added_shift = max(skipped, self.last_number - len(selected))
-        pending = self.pending.copy() if plan.can_add else {}
-        for key in listed_keys if pending else ():
-            pending.pop(key, None)
-        chosen = dict(islice(pending.items(), plan.items_max + 1))  # one more makes the run say that it is incomplete
-        rest = replace(
-            plan,
-            total=len(selected) + len(chosen),
-            has_keys=True,
-            skipped=skipped,
-            pending=len(chosen),
-            added_shift=added_shift,
-            tried=len(self.tried.intersection(chain(selected, chosen))),
-            finished_before=len(self.finished.keys() - selected) if plan.can_add else skipped,
+    def _decode_result(self, fields: dict[str, Any]) -> Result:
+        """0.7.0 names the run of few results. That of any other is the one for which its command was waiting."""
+        get = fields.get
+        return Result(
+            bytes.fromhex(fields["done"]),
+            str(get("item", "")),
+            sys.intern(get("run", "" if self.is_attended_open else self.attended_run)),
+            sys.intern(get("recipe", "")),
+            tuple(map(str, get("files", ()))),
+            bool(get("printed")),
+            bool(get("adds")),
+            int(get("number", 0)),
+            int(get("listed", 0)),
+            str(get("source", "")),
+            bool(get("failed")),
+            bool(get("overwritten")),
         )
-        return rest, [Item(text, shift=added_shift, key=key.hex()) for key, text in chosen.items()]
 
-    def iter_known_keys(self) -> Iterator[bytes]:
-        yield from self.finished
-        yield from self.pending
+    def _finish(self, result: Result) -> None:
+        slot = result.key[:SLOT_BYTES]
+        earlier = self.results.get(slot)
+        if earlier is not None and (earlier.key, earlier.run) != (result.key, result.run):
+            self.superseded.add((earlier.key, earlier.run))
+        self.results[slot] = result
+        self.pending.pop(result.key, None)
+        self.tried.discard(result.key)
+        self.last_number = max(self.last_number, result.number)
+
+    def _remove(self, slot: bytes) -> None:
+        if (earlier := self.results.pop(slot, None)) is not None:
+            self.superseded.add((earlier.key, earlier.run))
+
+    def _apply_edits(self, key: bytes, run: str, files: dict[str, list[str]]) -> None:
+        for name, (old, new) in files.items():
+            self.edits.setdefault((key, run), {})[name] = Edit(str(old), str(new))
+            self.origins[name, str(new)] = self.trace(name, str(old))
+            if not old:
+                self.created.add(name)
+
+    def _apply_dependencies(self, fields: dict[str, Any]) -> None:
+        dependencies = self.dependencies.setdefault(str(fields["depends"]), Dependencies())
+        dependencies.settings.update(fields.get("settings", {}).items())
+        dependencies.files.update((name, str(digest)) for name, digest in fields.get("files", {}).items())
+        dependencies.is_whole |= bool(fields.get("whole"))
+        self.own_files.update(fields.get("own", ()))
+
+    def write(self, **fields: object) -> bytes:
+        line = encode_line(**fields)
+        self.apply(line)
+        return line
+
+    def find(self, key: bytes) -> Result | None:
+        """Return None if only another version of the item has a result."""
+        result = self.results.get(key[:SLOT_BYTES])
+        return result if result is not None and result.key == key else None
+
+    def trace(self, name: str, digest: str) -> str:
+        """Return the digest that a file would have without the edits that commands with this record have applied."""
+        return self.origins.get((name, digest), digest)
+
+    def has_result(self, row: Row, run: str, recipe: Recipe | None = None) -> bool:
+        """Return whether delivering a row of `run` would add nothing."""
+        key = bytes.fromhex(row.key)
+        result = self.find(key)
+        if (key, run) in self.superseded or (result is not None and result.run == run):
+            return True
+        if result is None or (recipe is not None and key[:SLOT_BYTES].hex() in recipe.repeats):
+            return False
+        return row.is_added or not result.adds
+
+    def add_dependencies(self, recipe: Recipe, opened: Collection[str] | None) -> bytes:
+        """If `opened` is None, the whole tree counts."""
+        known = self.dependencies.get(recipe.name)
+        fields: dict[str, object] = {}
+        if known is None:
+            known = Dependencies()
+            fields |= {"settings": dict(recipe.settings), "own": sorted(recipe.own)}
+        if opened is None and not known.is_whole:
+            fields["whole"] = True
+            opened = [name for name in recipe.files if name not in recipe.delivered]
+        names = sorted(name for name in opened or () if name in recipe.files and name not in known.files)
+        if names:
+            fields["files"] = {name: recipe.files[name] for name in names}
+        return self.write(depends=recipe.name, **fields) if fields else b""
+
+    def add_result(self, row: Row, run: str, files: Sequence[str] = (), recipe: Recipe | None = None) -> bytes:
+        """A failed item keeps the files of its earlier result."""
+        key = bytes.fromhex(row.key)
+        same = self.find(key)
+        if row.error and not row.is_final:
+            return b"" if same is not None or key in self.tried else self.write(tried=row.key)
+        if row.error:
+            files = self.results.get(key[:SLOT_BYTES], Result(key, "")).files
+        lines = [self.write(added=text) for text in row.added]
+        result = Result(
+            key,
+            row.item,
+            run,
+            recipe.name if recipe else "",
+            tuple(files),
+            printed=bool(row.stdout_size and not row.error),
+            adds=row.has_added or (same is not None and same.adds),
+            number=row.number if row.is_added else 0,
+            listed=0 if row.is_added else row.number,
+            source=recipe.source if recipe else "",
+            failed=row.is_final,
+        )
+        return b"".join((*lines, self.put(result)))
+
+    def put(self, result: Result) -> bytes:
+        self._finish(result)
+        return result.encode()
+
+    def add_edits(self, key: str, run: str, edits: Mapping[str, Edit]) -> bytes:
+        return self.write(edited=key, run=run, files=edits)

@@ -81,7 +81,7 @@ class ResultReader:
             "run_attempt": get_run_attempt(run),
             **{
                 name: getattr(excerpt, name)
-                for name in ("total", "done", "failed", "notices", "listed", "skipped_items", "opened")
+                for name in ("total", "done", "failed", "notices", "listed", "skipped_items", "opened", "list_blob")
             },
         }
         return encode_frame(header) + frames

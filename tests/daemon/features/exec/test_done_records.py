@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from coterie.features.exec.job.executor.requests import Requests, Retry
 from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.items.done_record import HEADER, DoneRecord, compute_file_key, compute_key
+from coterie.features.items.review import Review
 from coterie.lists.host_names import find_host
 from coterie.lists.order import ResultOrder
 from coterie.lists.plan import ITEMS_MEMBER, Item, Plan
@@ -29,6 +30,15 @@ def read(content: bytes) -> DoneRecord:
     return DoneRecord.read(io.BytesIO(content), "record")
 
 
+def plan_rest(record: DoneRecord, plan: Plan, keys) -> tuple[Plan, list[Item]]:
+    rest = Review(record, keys, plan, None).plan_rest()
+    return rest.plan, rest.pending
+
+
+def skips(record: DoneRecord, key: bytes) -> bool:
+    return not plan_rest(record, Plan(1), [key])[0].total
+
+
 def write_crawl() -> bytes:
     record = DoneRecord()
     rows = (
@@ -45,9 +55,9 @@ def test_a_record_that_is_cut_off_anywhere_loses_no_item_and_can_be_continued() 
     for size in range(len(content) + 1):
         file = io.BytesIO(content[:size])
         record = DoneRecord.read(file, "record")
-        known = {*record.finished, *record.pending}
+        known = {*(result.key for result in record.results.values()), *record.pending}
         for parent, children in (("seed", ("a", "b", "dead", "flaky")), ("a", ("c",))):
-            assert compute_key(parent) not in record.finished or known >= set(map(compute_key, children))
+            assert not record.find(compute_key(parent)) or known >= set(map(compute_key, children))
         file.write(record.add_result(build_row("later"), "run"))
         assert read(file.getvalue()) == record
 
@@ -56,19 +66,19 @@ def test_a_record_that_is_cut_off_anywhere_loses_no_item_and_can_be_continued() 
 def test_a_repeated_crawl_runs_its_seeds_and_what_is_unfinished(save) -> None:
     record = read(save(write_crawl()))
     assert list(record.pending.values()) == ["b", "flaky", "c"]
-    assert [record.skips(compute_key(item)) for item in ("seed", "dead", "flaky")] == [False, True, False]
+    assert [skips(record, compute_key(item)) for item in ("seed", "dead", "flaky")] == [False, True, False]
     assert record.has_result(build_row("seed"), "run")
     assert not record.has_result(build_row("seed"), "next run")
     record.add_result(build_row("seed"), "a run in which the page had no links")
-    assert not record.skips(compute_key("seed"))
+    assert not skips(record, compute_key("seed"))
 
 
 def test_only_the_last_version_of_a_file_is_done() -> None:
     record = DoneRecord()
-    first, second, other = (compute_file_key(*parts) for parts in (("f", "1"), ("f", "2"), ("g", "1")))
+    first, second, other = (compute_file_key(parts[0], *parts) for parts in (("f", "1"), ("f", "2"), ("g", "1")))
     rows = (build_row(item, key=key.hex()) for item, key in (("f", first), ("g", other), ("f", second)))
     record = read(HEADER + b"".join(record.add_result(row, "run") for row in rows))
-    assert [record.skips(key) for key in (first, second, other)] == [False, True, True]
+    assert [skips(record, key) for key in (first, second, other)] == [False, True, True]
 
 
 def test_dead_links_do_not_fail_a_quiet_night_but_a_block_does() -> None:
@@ -77,10 +87,10 @@ def test_dead_links_do_not_fail_a_quiet_night_but_a_block_does() -> None:
     whole = Plan(1, can_add=True, items_max=100, failures_percent=20)
     record.add_result(build_row("seed", "dead", *map(str, range(8))), "run")
     record.add_result(build_row("dead", error="500"), "run")
-    assert record.plan_rest(whole, seeds)[0].count_allowed_failures(10) == 2
+    assert plan_rest(record, whole, seeds)[0].count_allowed_failures(10) == 2
     for number in range(8):
         record.add_result(build_row(str(number), is_added=True), "run")
-    plan, _ = record.plan_rest(whole, seeds)
+    plan, _ = plan_rest(record, whole, seeds)
     assert plan.total == 2
     assert plan.count_allowed_failures(plan.total) == 1
 
@@ -88,7 +98,7 @@ def test_dead_links_do_not_fail_a_quiet_night_but_a_block_does() -> None:
 def test_a_list_that_has_always_failed_stays_failed() -> None:
     record = DoneRecord()
     record.add_result(build_row("a", error="403"), "run")
-    plan, _ = record.plan_rest(Plan(1, failures_percent=50), [compute_key("a")])
+    plan, _ = plan_rest(record, Plan(1, failures_percent=50), [compute_key("a")])
     assert plan.count_allowed_failures(1) == 0
 
 
@@ -96,7 +106,7 @@ def test_an_added_item_never_gets_the_number_of_a_finished_one() -> None:
     record = DoneRecord()
     record.add_result(build_row("seed", "a", "b", "c"), "run")
     record.add_result(build_row("c", position=3, is_added=True), "run")
-    plan, pending = record.plan_rest(Plan(1, can_add=True, items_max=9), [compute_key("seed")])
+    plan, pending = plan_rest(record, Plan(1, can_add=True, items_max=9), [compute_key("seed")])
     assert [(item.text, position + item.shift + 1) for position, item in enumerate(pending, 1)] == [("a", 5), ("b", 6)]
     assert plan.added_shift == 3
 

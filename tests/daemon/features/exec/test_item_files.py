@@ -101,7 +101,7 @@ def divide(path: Path, content: bytes, size: ChunkSize) -> list[bytes]:
     chunks = Chunks(path, size, path.parent)
     with path.open("rb") as file:
         parts = [b"".join(chunks.iter_content(file, position)) for position in range(len(chunks))]
-    assert sum(map(len, parts)) <= max(0, chunks.total_bytes)
+    assert list(map(len, parts)) == list(map(chunks.measure, range(len(chunks))))
     return parts
 
 

@@ -1,47 +1,51 @@
 """The local file of `--done`. An item enters it only after its output and its files are on the disk."""
 
 import fcntl
-import hashlib
+import io
 import os
 import sys
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Generator, Iterable
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import IO, Final
+from typing import IO
 
-from coterie.cli.render.output import print_message
 from coterie.features.exec.local.durability import sync_files
+from coterie.features.exec.local.recorded_output import RecordedOutput
+from coterie.features.exec.local.result_files import ResultFiles
 from coterie.features.exec.local.standard_output import StandardOutput
-from coterie.features.exec.options import Options
-from coterie.features.items.done_record import DoneRecord, encode_line
-from coterie.lists.records import Row
+from coterie.features.items.done_record import DoneRecord
 from coterie_protocols.errors import UserError
-
-SCRIPT_BYTES_MAX: Final = 1024**2
-"""A larger file that the command names is data."""
 
 
 class DoneFile:
-    """The methods raise UserError or OSError."""
+    """Its `record` returns lines, which go to `append` or `add`. The methods raise UserError or OSError."""
 
-    def __init__(self, path: Path, files: ExitStack) -> None:
+    def __init__(self, path: Path, stack: ExitStack, *, is_read_only: bool) -> None:
         self.path = path
-        self._files = files
-        self._file, self.record = self._open_locked()
+        self._stack = stack
+        self._file: IO[bytes] | None = None
+        self.modified_ns = path.stat().st_mtime_ns if path.exists() else 0
+        """When an earlier command last wrote to it."""
+        if is_read_only:
+            self.record = DoneRecord.read(io.BytesIO(path.read_bytes() if path.exists() else b""), str(path))
+        else:
+            self._file, self.record = self._open_locked()
+        self.files = ResultFiles(self.record, os.path.dirname(os.path.abspath(path)))
+        self.output = RecordedOutput(self.record, path)
         self._lines: list[bytes] = []
         """Those that wait for `commit`."""
         self._written: set[Path] = set()
 
     @classmethod
     @contextmanager
-    def open(cls, path: Path) -> Generator["DoneFile"]:
+    def open(cls, path: Path, *, is_read_only: bool = False) -> Generator["DoneFile"]:
         if path.exists() and (not path.is_file() or os.path.samestat(path.stat(), os.fstat(sys.stdout.fileno()))):
             raise UserError(f"--done {path} is not a regular file, or is the standard output", "name another file")
-        with ExitStack() as files:
-            yield cls(path, files)
+        with ExitStack() as stack:
+            yield cls(path, stack, is_read_only=is_read_only)
 
     def _open_locked(self) -> tuple[IO[bytes], DoneRecord]:
-        file = self._files.enter_context(self.path.open("a+b"))
+        file = self._stack.enter_context(self.path.open("a+b"))
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -51,7 +55,10 @@ class DoneFile:
         file.flush()
         return file, record
 
-    def _append(self, lines: bytes) -> None:
+    def append(self, lines: bytes) -> None:
+        """They are on the disk when this returns."""
+        if not lines or self._file is None:
+            return
         if not self.path.exists() or not os.path.samestat(self.path.stat(), os.fstat(self._file.fileno())):
             self._file, _ = self._open_locked()  # an editor has replaced it
         self._file.write(lines)
@@ -59,83 +66,21 @@ class DoneFile:
         os.fsync(self._file.fileno())
 
     def note_attended(self, run: str) -> None:
-        self._append(encode_line(attended=run))
+        """An empty `run` says that the last one has nothing more to give."""
+        self.append(self.record.write(attended=run, open=bool(run)))
 
-    def note_command(self, options: Options) -> None:
-        digest = hashlib.sha256(ascii((options.arguments, options.setup)).encode())
-        for path in map(Path, _list_named_files(options.arguments)):
-            if not path.samefile(self.path) and path.stat().st_size <= SCRIPT_BYTES_MAX:
-                digest.update(path.read_bytes())
-        command = digest.hexdigest()
-        if command == self.record.command:
-            return
-        if self.record.command and self.record.finished:
-            print_message(
-                f"warning: the command or a file that it names has changed, but the items in {self.path} stay done; "
-                "to repeat them, delete that file"
-            )
-        self._append(encode_line(command=command))
+    def add(self, lines: bytes, written: Iterable[Path] = ()) -> None:
+        """Let the next `commit` append the lines, after it has synced the `written` files."""
+        self._lines.append(lines)
+        self._written.update(written)
 
-    def require_lasting_output(self) -> None:
-        """Items that a terminal has shown would count as done, and never reach the file that has the others."""
-        if sys.stdout.isatty() and self.record.has_printed and self.record.output:
-            raise UserError(
-                f"the items in {self.path} have printed to a file, but the rest would go to this terminal",
-                "append to it with >>, or add `| cat` to get them only here",
-            )
-
-    def check_output(self, stdout: StandardOutput) -> None:
-        """Call it before the first item is delivered."""
-        status = stdout.stat_file()
-        if status is None:
-            return
-        if not status.st_size and self.record.has_printed:
-            print_message(
-                f"warning: standard output is an empty file, but the items in {self.path} will not print again; "
-                "append with >> instead of >, or delete that record to start over"
-            )
-        inode, size = self.record.output or (0, 0)
-        if inode == status.st_ino and 0 <= size < status.st_size and self._ends_inside_line(size, status.st_size):
-            print_message("warning: the output file ends inside a line, as after a kill; that line stays incomplete")
-            stdout.write(b"\n")
-        self._append(self._mark_output(stdout))
-
-    def _ends_inside_line(self, recorded_size: int, size: int) -> bool:
-        """The first new line would be joined to the incomplete one. Binary output must stay as it is."""
-        try:
-            with open(f"/dev/fd/{sys.stdout.fileno()}", "rb") as file:
-                file.seek(max(0, size - SCRIPT_BYTES_MAX, recorded_size - 1))
-                end = file.read()
-        except (PermissionError, FileNotFoundError):  # only Linux can open it again for reading
-            return False
-        return b"\0" not in end and not end.endswith(b"\n") and (b"\n" in end or not recorded_size)
-
-    def _mark_output(self, stdout: StandardOutput) -> bytes:
-        stdout.flush()
-        status = stdout.stat_file()
-        if status is None or self.record.output == (status.st_ino, status.st_size):
-            return b""
-        self.record.output = status.st_ino, status.st_size
-        return encode_line(output=self.record.output)
-
-    def add(self, row: Row, run: str, files: Sequence[Path]) -> None:
-        """`files` are those that the item has written here."""
-        self._lines.append(self.record.add_result(row, run, list(map(self.name_file, files))))
-        self._written.update(files)
-
-    def name_file(self, path: Path) -> str:
-        return os.path.relpath(path, self.path.absolute().parent)
-
-    def commit(self, stdout: StandardOutput) -> None:
+    def commit(self, stdout: StandardOutput) -> bool:
+        """Return False if the lines are dropped, because their output may not have arrived."""
         lines = b"".join(self._lines)
         self._lines.clear()
-        if lines and stdout.make_durable():
+        is_durable = not lines or stdout.make_durable()
+        if lines and is_durable:
             sync_files(self._written)
-            self._append(lines + self._mark_output(stdout))
+            self.append(lines + self.output.mark(stdout))
         self._written.clear()
-
-
-def _list_named_files(arguments: Iterable[str]) -> list[str]:
-    """A shell's script can name files too."""
-    words = dict.fromkeys(word for argument in arguments for word in (argument, *argument.split()))
-    return [word for word in words if os.path.isfile(word) and os.access(word, os.R_OK)]
+        return is_durable

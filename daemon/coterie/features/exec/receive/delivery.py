@@ -22,6 +22,14 @@ if TYPE_CHECKING:
     from coterie.lists.batches import ItemRow
 
 
+@contextmanager
+def explain_damage(run: str) -> Generator[None]:
+    try:
+        yield
+    except (BadMessage, BadZipFile, zlib.error, EOFError, KeyError, ValueError, TypeError) as error:
+        raise UserError(f"the run's output is damaged: {error}", f"run it again: coterie rerun {run}") from None
+
+
 class Failure(NamedTuple):
     item: str
     row: "ItemRow"
@@ -46,11 +54,8 @@ class Delivery:
     def open(self) -> Generator[None]:
         """Explain damaged archives, and finish what has been written however the block ends."""
         try:
-            yield
-        except (BadMessage, BadZipFile, zlib.error, EOFError, KeyError, ValueError, TypeError) as error:
-            raise UserError(
-                f"the run's output is damaged: {error}", f"run it again: coterie rerun {self.run}"
-            ) from None
+            with explain_damage(self.run):
+                yield
         finally:
             self.files.close()
             self.stdout.flush()

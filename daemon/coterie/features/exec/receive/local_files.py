@@ -47,6 +47,8 @@ class DeliveryNotes:
     conflicts: Notes = field(default_factory=Notes)
     """The files that need `force`, and until then hold back all that one command has changed."""
     replaced: Notes = field(default_factory=Notes)
+    edited: Notes = field(default_factory=Notes)
+    """The files that their items no longer write, but that stay because the user has changed them."""
     unnamed: Notes = field(default_factory=Notes)
     """The files outside the named directories."""
     stale_journals: Notes = field(default_factory=Notes)
@@ -65,7 +67,7 @@ def is_result(entry: FileEntry) -> bool:
 
 
 class LocalFiles:
-    """Nothing is deleted. A file is replaced only if it is unchanged since a delivery or a commit, or by `force`.
+    """A file is replaced or removed only if it is unchanged since a delivery or a commit, or by `force`.
 
     A problem with one file is noted, and does not stop the others. The methods raise UserError if the record of
     deliveries fails. Call `close` also after an error.
@@ -77,10 +79,13 @@ class LocalFiles:
         force: bool,
         changes: ReceivedChanges | None = None,
         notes: DeliveryNotes | None = None,
-        find_rival: Callable[[Path], str] = lambda _: "",
+        explain_keeping: Callable[[Path], str] = lambda _: "",
     ) -> None:
-        """Without a `destination`, nothing is written. `find_rival` names an earlier run's item that owns a file."""
-        self._find_rival = find_rival
+        """Without a `destination`, nothing is written.
+
+        `explain_keeping` is called before a file is replaced, and can forbid that with a reason.
+        """
+        self._explain_keeping = explain_keeping
         self._is_discarding = destination is None
         self._changes = changes
         destination = destination or Destination(".", ())
@@ -98,7 +103,7 @@ class LocalFiles:
         self.notes = notes or DeliveryNotes()
         self._elsewhere = {
             name_output(path): LocalFiles(
-                Destination(os.path.dirname(path), [os.path.basename(path)]), force, None, self.notes, find_rival
+                Destination(os.path.dirname(path), [os.path.basename(path)]), force, None, self.notes, explain_keeping
             )
             for path in filter(os.path.isabs, destination.outputs)
         }
@@ -245,8 +250,8 @@ class LocalFiles:
         if is_replacing and (not self._may_replace(name, existing, earlier) or self._has_local_log(parent, path)):
             self.notes.changed.add(name)
             return
-        if is_replacing and not self.force and (rival := self._find_rival(self._top / name)):
-            self.notes.problems.add(f"{name} was kept, because it is the result of {rival}; to replace it, add --force")
+        if is_replacing and (reason := self._explain_keeping(self._top / name)):
+            self.notes.problems.add(f"{name} was kept, because {reason}; to replace it, add --force")
             return
         has_old_journal = earlier.has_old_journal or (is_replacing and bool(self._list_journals(name)))
         if has_old_journal:
@@ -290,6 +295,44 @@ class LocalFiles:
             os.fchmod(descriptor, mode)
         except (OSError, OverflowError):  # FAT has no modes, and a directory can belong to another user
             self.notes.without_metadata.add(entry.name)
+
+    def has_written(self, path: Path) -> bool:
+        """Return whether this delivery has a file or a directory at an absolute path."""
+        files, name = self._find_owner(path)
+        with explain_log_errors():
+            return files._log.find_claim(name) is not None
+
+    def _find_owner(self, path: Path) -> tuple["LocalFiles", str]:
+        others = (other for other in self._elsewhere.values() if path.is_relative_to(other._top / other._outputs[0]))
+        files = next(others, self)
+        return files, os.path.relpath(path, files._top)
+
+    def remove(self, path: Path) -> None:
+        """Remove a file that an earlier delivery has written, and the directories that only it has needed."""
+        files, name = self._find_owner(path)
+        try:
+            with explain_log_errors():
+                files._remove(PurePosixPath(name))
+        except FileNotFoundError:
+            return
+        except OSError as error:
+            self.notes.problems.add(f"cannot remove the earlier result {name}: {error.strerror or error}")
+
+    def _remove(self, path: PurePosixPath) -> None:
+        name = str(path)
+        with open_directory(self._top, path.parts[:-1]) as parent:
+            digest = _hash_file(parent, path.name)
+            earlier = self._log.find(name)
+            if digest and not self._may_replace(name, digest, earlier):
+                (self.notes.edited if earlier.digest else self.notes.changed).add(name)
+                return
+            os.unlink(path.name, dir_fd=parent)
+        for directory in map(str, path.parents):
+            if directory in self._outputs or not is_within(directory, self._outputs):
+                return
+            if self._log.find_claim(directory) is not None or os.listdir(self._top / directory):
+                return
+            (self._top / directory).rmdir()
 
     def close(self) -> None:
         for other in self._elsewhere.values():

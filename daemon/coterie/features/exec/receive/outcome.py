@@ -173,9 +173,11 @@ def report_files(files: "DeliveryNotes", run: "RunDocument") -> bool:
     print_some([f"error: {problem}" for problem in files.problems], files.problems.total)
     has_failed = run["status"] != "success"
     output = format_output(run["run"])
-    if files.replaced and has_failed:
+    if files.replaced and has_failed and run["kind"] != "list":
         print_message(f"the run did not succeed, but has replaced {_format_notes(files.replaced)}")
         print_message("hint: to get an earlier run's files back, find it in `coterie list`: coterie output RUN --force")
+    if files.edited:
+        print_message(f"earlier results that you have edited were not removed: {_format_notes(files.edited)}")
     if files.stale_journals:
         print_message(f"the journals of replaced databases were renamed: {_format_notes(files.stale_journals)}")
     if files.without_metadata:
@@ -226,5 +228,6 @@ def deliver_changes(changes: ReceivedChanges, delivery: "Delivery") -> bool:
         return not changes.undelivered
     from coterie.features.exec.receive.changes.delivery import ChangeDelivery  # slow to import
 
-    changes.undelivered = ChangeDelivery(changes.target, delivery, changes.archives).deliver(sorted(changes.results))
+    change_delivery = ChangeDelivery(changes.target, delivery, changes.archives, changes.note_edits)
+    changes.undelivered = change_delivery.deliver(sorted(changes.results))
     return not changes.undelivered

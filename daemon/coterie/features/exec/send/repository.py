@@ -2,7 +2,7 @@
 
 import json
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 from zipfile import ZipInfo
@@ -32,6 +32,7 @@ from coterie.features.exec.send.tree import append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.formats.humanize import format_binary_size
 from coterie.source.git.git_command import query_git
+from coterie.source.relative_paths import list_parents
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 
@@ -48,11 +49,15 @@ class _Uncommitted(NamedTuple):
     deleted: list[str]
 
 
-def require_free_prefix(target: ChangeTarget) -> None:
-    """Git cannot have both of the branches `a` and `a/b`. Raise UserError."""
+def require_free_prefix(target: ChangeTarget, numbers: Iterable[int] | None = None) -> None:
+    """A run that continues a list needs only the branches of its `numbers`. Raise UserError.
+
+    Git cannot have both of the branches `a` and `a/b`.
+    """
+    needed = {target.prefix} if numbers is None else {f"{target.prefix}/{number}" for number in numbers}
     listing = run_local_git(Path(target.root), "for-each-ref", "--format=%(refname:lstrip=2)", "refs/heads")
     for branch in filter(None, listing.split("\n")):
-        if f"{branch}/".startswith(f"{target.prefix}/") or target.prefix.startswith(f"{branch}/"):
+        if not needed.isdisjoint((branch, *list_parents([branch]))) or f"{target.prefix}/".startswith(f"{branch}/"):
             raise UserError(
                 f"--branch {target.prefix} is in use by the branch {branch}", "choose another prefix, or delete that"
             )

@@ -1,10 +1,12 @@
 """Uploads the files of a command, and builds the request that submits or registers it."""
 
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import cached_property, partial
+from itertools import chain, islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from coterie.cli.runs.recorded_names import fetch_recorded_names
 from coterie.cli.workflow.git_facts import read_git_facts
@@ -50,14 +52,12 @@ if TYPE_CHECKING:
     from coterie.features.exec.local.done_file import DoneFile
     from coterie.features.exec.send.branch_files import BranchFiles
     from coterie.features.exec.send.items import Items
-    from coterie.features.exec.send.lists.inputs import InputPacker
-    from coterie.features.exec.send.lists.unfinished import Unfinished
+    from coterie.features.exec.send.lists.subset import Subset
     from coterie.features.exec.send.output_seed import OutputSeed
     from coterie.features.exec.send.secrets import SecretChecks
+    from coterie.features.items.recipe import Recipe
     from coterie.lists.pilots import Fleet
     from coterie.lists.plan import Plan
-
-T = TypeVar("T")
 
 
 class Submission:
@@ -77,8 +77,10 @@ class Submission:
             options.include,
             options.failed,
         )
-        self._uploads = Uploads(client, self._tree, scratch)
+        self._uploads = Uploads(client, self._tree, scratch, is_dry_run=options.dry_run)
         self._files = InputFiles(self._tree, options.each_file)
+        if done is not None and done.record.origins:
+            self._files.drop(partial(_was_created_by_edit, done, self._files))
         _refuse_expanded_pattern(options)
         self._arguments = rewrite_arguments(options.arguments, options.outputs)
         self.items = select_items(options, map(self._tree.to_item, self._files.names), scratch)
@@ -114,7 +116,6 @@ class Submission:
         self._checks = _check_secrets(client, options, self.items, self._env)
         secrets = self._checks.secrets if self._checks else None
         self._secret_fields = secrets.request_fields if secrets else {}
-        self._unfinished = self._select_unfinished()
         project = "" if options.no_cache else name_project(self._tree.root)
         submitter = Submitter.describe(self._tree.root, has_set_up=bool(options.setup))
         self._builder = WorkflowBuilder(
@@ -148,31 +149,77 @@ class Submission:
 
         return BranchFiles(self._tree, self._included, self._files.inside, self._uploads.scratch)
 
-    def _select_unfinished(self) -> "Unfinished | None":
-        """A schedule gets all items with their keys, because each of its runs selects for itself."""
-        if self._done is None:
-            return None
-        from coterie.features.exec.send.lists.unfinished import Unfinished
-        from coterie.features.items.done_record import DoneRecord
+    @property
+    def root(self) -> Path:
+        return self._tree.root
 
-        options = self._options
-        plan = self._plan_whole_list()
-        if options.cron:
-            return Unfinished(DoneRecord(), self.items, self._files, plan)
-        self._done.note_command(options)
-        unfinished = Unfinished(self._done.record, self.items, self._files, plan)
-        unfinished.report(self._done.path)
-        return unfinished
+    @cached_property
+    def subset(self) -> "Subset":
+        """The items that the run gets. With `--done`, assign those that the record leaves to do."""
+        from coterie.features.exec.send.lists.subset import Subset
+
+        count = min(len(self.items), self._options.first or len(self.items))
+        return Subset(replace(self._plan(count), is_trial=self._options.first is not None), range(count))
 
     @property
     def item_count(self) -> int:
-        return len(self.items) if self._unfinished is None else self._unfinished.plan.total
+        return self.subset.plan.total
 
-    def _plan_whole_list(self) -> "Plan":
+    def read_keys(self, source: str) -> list[bytes]:
+        from coterie.features.exec.send.lists.keys import read_keys
+
+        assert self._done is not None, "only a record needs keys"
+        return read_keys(self._done, self.items, self._files, source)
+
+    def describe_recipe(self) -> "Recipe":
+        from coterie.features.exec.send.recipe import build_recipe, digest_settings
+
+        assert self._done is not None, "only a record needs a recipe"
+        builder = self._builder
+        return build_recipe(
+            self._options,
+            self._tree,
+            self._done,
+            digest_settings(self._options, builder.invocation, builder.secrets, self._requirements),
+            self._tree.select_source(*self._divide_files()),
+            set(self._files.inside),
+            is_numbered=any(braces.content == "#" for braces in self._template.list_placeholders()),
+        )
+
+    def forget_listing(self) -> None:
+        """Call it after changes have been applied to the project."""
+        self._tree.forget_listing()
+
+    def list_commands(self, count: int) -> list[list[str]]:
+        """Return the first ones that would run."""
+        if not self._options.has_items:
+            return [list(self._arguments)]
+        subset = self.subset
+        kind = ItemKind.CHUNK if self._options.each_chunk else self._template.kind
+        template = Template(self._arguments, kind, self._aliases)
+        listed = ((item, position) for position, item in subset.select(enumerate(self.items)))
+        added = (
+            (item.text, position + item.shift) for position, item in enumerate(subset.pending, len(subset.positions))
+        )
+        return [template.fill(item, position).arguments for item, position in islice(chain(listed, added), count)]
+
+    def measure(self) -> int:
+        """Check the files as `upload` does, and return how many bytes that would send, before compression."""
+        if self._options.has_items and not self.item_count:
+            return 0
+        in_tree = self._pack_source()
+        members = self._output_seed.members if self._output_seed else []
+        seed = sum(member.path.stat().st_size for member in members if member.path.is_file())
+        return self._uploads.source.stat().st_size + self._uploads.unsent_bytes + seed + self._measure_inputs(in_tree)
+
+    def plan_whole_list(self) -> "Plan":
+        return self._plan(len(self.items))
+
+    def _plan(self, count: int) -> "Plan":
         from coterie.features.exec.send.lists.submission import build_plan
         from coterie.lists.private_hosts import has_private_host
 
-        plan = build_plan(self._options, len(self.items), self._fleet)
+        plan = build_plan(self._options, count, self._fleet)
         return replace(plan, may_add_private=plan.can_add and any(map(has_private_host, self.items)))
 
     @property
@@ -180,9 +227,6 @@ class Submission:
         from coterie.lists.pilots import Fleet
 
         return Fleet(self._machine_count, self._slots, reserves=bool(parse_request(self._labels)))
-
-    def _select(self, values: Iterable[T]) -> Iterable[T]:
-        return values if self._unfinished is None else self._unfinished.select(values)
 
     def _build_invocation(self, secrets: Sequence[str]) -> Invocation:
         options = self._options
@@ -243,12 +287,14 @@ class Submission:
 
     def _upload_list(self) -> str:
         """Return the workflow."""
+        from coterie.features.exec.send.lists.inputs import InputPacker
         from coterie.features.exec.send.lists.submission import build_workflow, upload_list
         from coterie.lists.plan import Item
 
         uploads = self._uploads
         options = self._options
-        plan = self._plan_whole_list() if self._unfinished is None else self._unfinished.plan
+        subset = self.subset
+        plan = subset.plan
         text = build_workflow(
             self._builder,
             plan,
@@ -256,21 +302,17 @@ class Submission:
             is_crawl=options.can_add and bool(options.crawl_options),
             may_dispatch_anywhere=self._may_dispatch_anywhere,
         )
-        packer = self._create_packer()
+        packer = InputPacker(uploads, self._measure_inputs()) if self._has_inputs else None
         in_tree = self._pack_source()
-        items: Iterable[Item] = map(Item, self._select(self.items))
+        items: Iterable[Item] = map(Item, subset.select(self.items))
         if packer is not None and isinstance(self.items, Chunks):
-            items = packer.pack_chunks(self.items, self._select(enumerate(self.items)))
+            items = packer.pack_chunks(self.items, subset.select(enumerate(self.items)))
         elif packer is not None:
-            items = packer.pack_files(self._files, self._select(self._files.names), in_tree)
-        known_keys: Iterable[bytes] = ()
-        if self._unfinished is not None:
-            items = self._unfinished.complete(items)
-            known_keys = self._unfinished.iter_known_keys()
-        upload_list(uploads, plan, items, packer, known_keys, is_scheduled=bool(options.cron))
+            items = packer.pack_files(self._files, subset.select(self._files.names), in_tree)
+        upload_list(uploads, subset, items, packer, is_scheduled=bool(options.cron))
         self._claim_name()
         if plan.record_state and self._done is not None:
-            from coterie.features.exec.send.lists.unfinished import seed_record
+            from coterie.features.exec.send.lists.schedule_record import seed_record
 
             seed_record(self._client, plan.record_state, self._done, uploads.scratch)
         return text
@@ -282,26 +324,33 @@ class Submission:
 
             self._project_id = claim_name(self._client, self._options, self._tree.root)
 
-    def _create_packer(self) -> "InputPacker | None":
-        if not self._options.each_chunk and not self._builder.invocation.has_input_files:
-            return None
-        from coterie.features.exec.send.lists.inputs import (  # slow to import
-            InputPacker,
-            measure_chunks,
-            measure_inputs,
-        )
+    @property
+    def _has_inputs(self) -> bool:
+        return isinstance(self.items, Chunks) or self._builder.invocation.has_input_files
+
+    def _measure_inputs(self, in_tree: Container[str] = ()) -> int:
+        if not self._has_inputs:
+            return 0
+        from coterie.features.exec.send.lists.inputs import measure_chunks, measure_inputs  # slow to import
 
         if isinstance(self.items, Chunks):
-            return InputPacker(self._uploads, measure_chunks(self.items))
-        return InputPacker(self._uploads, measure_inputs(self._files, self._select(self._files.names)))
+            return measure_chunks(self.items, self.subset.positions)
+        names = self.subset.select(self._files.names)
+        return measure_inputs(self._files, (name for name in names if name not in in_tree))
 
-    def _pack_source(self) -> set[str]:
-        """Return the files of items that are in the source tree although they could travel separately."""
+    def _divide_files(self) -> tuple[list[str], list[str]]:
+        """Return the names to add to the source tree, and those that can travel separately."""
         options = self._options
         added = [*self._included, *self._files.inside] if options.cron else self._included
         removed = [] if options.cron else list(self._files.inside)
         if options.each_chunk and self._tree.contains(str(options.each_chunk)):
             removed.append(self._tree.to_name(str(options.each_chunk)))
+        return added, removed
+
+    def _pack_source(self) -> set[str]:
+        """Return the files of items that are in the source tree although they could travel separately."""
+        options = self._options
+        added, removed = self._divide_files()
         in_tree = self._tree.pack_source(self._uploads.source, added, removed, self._uploads.blob_bytes_max)
         self._files.require_free_names(self._tree.packed, self._tree.omitted)
         refuse_missing_files(options, self._tree, self._template, self.items, set(removed))
@@ -354,6 +403,13 @@ class Submission:
             pack_seed(directory, self._uploads.archive, select_seed(self._tree, directory))
             self._uploads.add_artifact(SEED_ARTIFACT, self._uploads.archive)
         return text
+
+
+def _was_created_by_edit(done: "DoneFile", files: InputFiles, name: str) -> bool:
+    """Such a file is a result of the command, and not its input."""
+    from coterie.features.exec.local.file_digests import hash_path
+
+    return name in done.record.created and not done.record.trace(name, hash_path(files.locate(name)))
 
 
 def _refuse_expanded_pattern(options: Options) -> None:

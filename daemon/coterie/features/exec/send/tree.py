@@ -13,6 +13,7 @@ from pathlib import Path
 
 from coterie.cli.render.output import print_message
 from coterie.features.exec.local.delivery_log import read_deliveries
+from coterie.features.exec.options import FAILED_SUFFIX
 from coterie.features.exec.send.own_outputs import identify_outputs, identify_stream
 from coterie.formats.blob_sizes import DEFAULT_BLOB_BYTES_MAX
 from coterie.formats.humanize import format_binary_size, format_count
@@ -49,7 +50,7 @@ class LocalTree(Selection):
         self._outputs = [os.path.relpath(path, root) for path in outputs]
         super().__init__(root, excluded, secret_files, included, self._outputs)
         self._states = [self.to_name(state)] if state else []
-        self.omitted += self._states
+        self.omitted += (*self._states, *(name + FAILED_SUFFIX for name in self._outputs))
         self.seeded: Sequence[str] = ()
         """The output directories that start with their local files."""
         self.excluded_inputs: set[str] = set()
@@ -74,6 +75,12 @@ class LocalTree(Selection):
     @cached_property
     def _sources_without_records(self) -> set[str]:
         return {name for name in self.sources if not (name.endswith(".done") and _is_record(self.root / name))}
+
+    def forget_listing(self) -> None:
+        """Call it after files have been created or deleted."""
+        for name in ("sources", "_sources_without_records"):
+            vars(self).pop(name, None)
+        self._selections.clear()
 
     def select_source(self, added: Collection[str], removed: Collection[str]) -> set[str]:
         """Return the names that `pack_source` packs for the same arguments, apart from the `removed` ones that stay.

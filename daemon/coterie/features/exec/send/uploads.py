@@ -12,13 +12,16 @@ if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecLimitsDocument
 
 
-@dataclass(frozen=True)
+@dataclass
 class Uploads:
     client: Client
     tree: LocalTree
     scratch: Path
     artifacts: dict[str, str] = field(default_factory=dict[str, str])
     """The CID of each artifact that the run starts with."""
+    is_dry_run: bool = False
+    unsent_bytes: int = 0
+    """The size of the artifacts of a dry run."""
 
     @property
     def source(self) -> Path:
@@ -34,4 +37,7 @@ class Uploads:
         return limits["blob_bytes_max"]
 
     def add_artifact(self, name: str, path: Path) -> None:
-        self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]
+        if self.is_dry_run:
+            self.unsent_bytes += path.stat().st_size
+        else:
+            self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]

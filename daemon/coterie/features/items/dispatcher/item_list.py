@@ -17,6 +17,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from coterie.features.items.done_record import compute_key
 from coterie.features.items.ledger.hosts import Hosts
+from coterie.features.items.recipe import Recipe
 from coterie.lists.host_names import find_host
 from coterie.lists.plan import (
     GROUP_ITEMS_MAX,
@@ -65,6 +66,7 @@ class ItemList:
                     self.plan = _decode_plan(member.read(PLAN_BYTES_MAX))
                 with zip_file.open(ITEMS_MEMBER) as member:
                     self._copy_lines(member)
+                self.recipe = Recipe.read_untrusted(zip_file) if self.plan.record_state else None
                 if self.plan.can_add:
                     self._index(zip_file)
         except (BadZipFile, zlib.error, EOFError, KeyError, TypeError, ValueError, RuntimeError) as error:
@@ -101,6 +103,8 @@ class ItemList:
 
     def add(self, lines: Iterable[str]) -> tuple[str, ...]:
         """Append those that are new, and return them."""
+        if self.plan.is_trial:
+            return ()
         return self._append(line for line in lines if self._insert([compute_key(line)]))
 
     def restore(self, added: Iterable[str]) -> None:

@@ -196,7 +196,8 @@ class _Attempt:
         run_blobs = jobs.journals.run_blobs
         directory = self.files.enter_context(create_temporary_tree(jobs.scratch, "upload-")) / "state"
         state = jobs.open_state(self.task, self.items.plan.record_state, directory, self.log.handle_line)
-        self.record = ScheduledRecord(jobs.journals, self.known_run, self.task.task, state, directory)
+        recipe = self.items.recipe
+        self.record = ScheduledRecord(jobs.journals, self.known_run, self.task.task, state, directory, recipe)
         await self.record.begin(warn)
         rest = journal.manifest.items if journal is not None else None
         if rest is None:

@@ -64,6 +64,8 @@ class Excerpt:
     skipped_items: int = 0
     opened: tuple[str, ...] | None = None
     """The opened files that follow those of the reader's cursor."""
+    list_blob: str = ""
+    """The archive with the plan and the recipe, unless the list is one of 0.7.0."""
 
 
 @dataclass(slots=True)
@@ -211,7 +213,10 @@ class Journal:
         excerpt = Excerpt(
             cursor, count == size, manifest.total, manifest.done, manifest.failed, tuple(manifest.notices)
         )
-        return replace(excerpt, listed=manifest.listed, skipped_items=manifest.skipped, opened=opened)
+        list_blob = (manifest.items.cid if manifest.items else manifest.list_blob) if manifest.version > 1 else ""
+        return replace(
+            excerpt, listed=manifest.listed, skipped_items=manifest.skipped, opened=opened, list_blob=list_blob
+        )
 
 
 def _hash_names(names: Sequence[str]) -> str:

@@ -3,13 +3,18 @@
 import hashlib
 import os
 from contextlib import nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from zipfile import ZipFile
 
 from coterie.features.exec.changes.change import Change, Entry, Version, find_file, name_new_member, read_version
 from coterie.features.exec.changes.target import ChangeTarget
+from coterie.features.exec.local.file_digests import hash_content, hash_path
+from coterie.features.exec.receive.changes.received import NoteEdits
 from coterie.features.exec.receive.changes.transaction import Transaction
 from coterie.features.exec.receive.originals import Originals
+from coterie.features.items.done_record import Edit
+from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.source.data_directories import DataDirectories
 from coterie.system.directories import open_directory, require_distinct_names
 from coterie_protocols.errors import UserError
@@ -18,7 +23,10 @@ from coterie_protocols.errors import UserError
 class WorkingTree:
     """Use it inside `lock_project`. `storage` is the run's directory for copies and records."""
 
-    def __init__(self, target: ChangeTarget, storage: Path, *, force: bool) -> None:
+    def __init__(
+        self, target: ChangeTarget, storage: Path, note_edits: NoteEdits | None = None, *, force: bool
+    ) -> None:
+        self._note_edits = note_edits
         self._root = Path(target.root)
         self._force = force
         self._data_dirs = DataDirectories(self._root)
@@ -48,6 +56,10 @@ class WorkingTree:
             for number, entry in enumerate(change.entries)
             if not _is_new(entry, local[number])
         }
+        if updates and self._note_edits is not None:
+            self._note_edits(
+                owner, {entry.name: self._describe(archive, number, entry) for number, entry in updates.items()}
+            )
         if updates:
             self._update(archive, updates)
         self._update_directories(change)
@@ -56,6 +68,13 @@ class WorkingTree:
         with self._record.open("a") as record:
             record.write(f"{key}\n")
         return [entry.name for entry in updates.values()]
+
+    def _describe(self, archive: ZipFile, number: int, entry: Entry) -> Edit:
+        old = hash_path(str(self._root / entry.name)) if entry.old else ""
+        if entry.new is None:
+            return Edit(old, "")
+        with archive.open(name_new_member(number)) as content:
+            return Edit(old, hash_content(iter(partial(content.read, CHUNK_BYTES), b"")))
 
     def _prepare(self, entry: Entry, local: Version | None, owner: int) -> Entry:
         """Return the entry that leads from the local file to the new one."""

@@ -19,7 +19,7 @@ from coterie.features.exec.invocation import BASE_ARTIFACT
 from coterie.features.exec.receive.changes.applying import WorkingTree
 from coterie.features.exec.receive.changes.branches import Branches
 from coterie.features.exec.receive.changes.patches import write_binary_files, write_patch
-from coterie.features.exec.receive.changes.received import ItemResult
+from coterie.features.exec.receive.changes.received import ItemResult, NoteEdits
 from coterie.features.exec.receive.changes.transaction import lock_project
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.local_files import Notes
@@ -44,7 +44,14 @@ class _Branch(NamedTuple):
 class ChangeDelivery:
     """`archives` has the change of each item that has one, by its number. One problem does not stop the others."""
 
-    def __init__(self, target: ChangeTarget, delivery: Delivery, archives: Mapping[int, Path]) -> None:
+    def __init__(
+        self,
+        target: ChangeTarget,
+        delivery: Delivery,
+        archives: Mapping[int, Path],
+        note_edits: NoteEdits | None = None,
+    ) -> None:
+        self._note_edits = note_edits
         self._target = target
         self._root = Path(target.root)
         self._delivery = delivery
@@ -105,7 +112,7 @@ class ChangeDelivery:
         with lock_project(self._root):
             if self._archives:
                 make_private_dir(self._storage)
-            tree = WorkingTree(self._target, self._storage, force=self._delivery.files.force)
+            tree = WorkingTree(self._target, self._storage, self._note_edits, force=self._delivery.files.force)
             self._handle_each(results, partial(self._apply_one, tree))
         names = [flatten_line(escape_name(name)) for name in sorted(self._applied)]
         if names:

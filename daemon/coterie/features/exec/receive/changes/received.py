@@ -1,11 +1,16 @@
 """Holds the changes of a run until it has ended, because only then are its results the accepted ones."""
 
 import shutil
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
+    from coterie.features.items.done_record import Edit
+
+NoteEdits = Callable[[int, Mapping[str, "Edit"]], None]
+"""Gets the number of an item, and what is about to be applied for it."""
 
 
 class ItemResult(NamedTuple):
@@ -28,6 +33,7 @@ class ReceivedChanges:
         self.results: list[ItemResult] = []
         self.undelivered: set[int] = set()
         """The items whose changes have not arrived."""
+        self.note_edits: NoteEdits | None = None
 
     def add_change(self, content: IO[bytes], number: int) -> None:
         self.archives[number] = self._scratch / f"change-{number}.zip"

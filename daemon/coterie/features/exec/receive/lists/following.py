@@ -2,7 +2,7 @@
 
 import json
 import signal
-from collections.abc import Generator, Iterator
+from collections.abc import Container, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -16,11 +16,16 @@ from coterie.client.list_source import DaemonList
 from coterie.features.exec.invocation import LEFT_FILES, STEP
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.delivery import Delivery
+from coterie.features.exec.receive.lists.failed_files import FailedFiles
+from coterie.features.exec.receive.lists.recorder import Recorder
 from coterie.features.exec.receive.lists.report import FailureReport, encode_list
-from coterie.features.exec.receive.lists.writer import ResultWriter
+from coterie.features.exec.receive.lists.run_list import RunList
+from coterie.features.exec.receive.lists.writer import ResultPrinter, write_files
 from coterie.features.exec.receive.local_files import LocalFiles
 from coterie.features.exec.receive.outcome import DeliveryOptions, deliver_changes, format_output, report_files
 from coterie.features.exec.receive.watching import Display, wait_until_stopped
+from coterie.features.items.done_record import compute_key
+from coterie.formats.file_archive import escape_name
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, name_list, name_rest
 from coterie.lists.reading import ListReader, OutputReader
 from coterie.lists.records import Record, Row
@@ -42,15 +47,17 @@ class ListDelivery:
         self._stdout = options.shown.stdout
         self._changes = ReceivedChanges(options.change_target, scratch)
         destination = options.destination if options.writes_files else None
-        self._files = LocalFiles(destination, options.force, self._changes, find_rival=self._find_rival)
+        self._files = LocalFiles(destination, options.force, self._changes, explain_keeping=self._explain_keeping)
+        self._failed_files = FailedFiles(destination, self._files) if destination and destination.outputs else None
         self._done = options.done
         self._receipt = options.receipt
-        self._current_item = ""
-        self._awaiting_changes: list[tuple[Row, list[Path]]] = []
-        """The items that count as done once their changes have been delivered."""
+        self._spool = options.done.output.spool if options.done else None
+        self._row = Row(0, "", 0, "", 0, 0)
+        """The one whose files are being written."""
+        self._wanted: Container[int] | None = None
         self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
         self._outputs = OutputReader(self._source, scratch)
-        self._writer = ResultWriter(self._outputs, self._files, self._stdout, run, as_json=options.as_json)
+        self._printer = ResultPrinter(self._outputs, self._spool or self._stdout, run, as_json=options.as_json)
         self._display = Display(client, options.shown)
         self._failures = FailureReport(run, options.format_retry(run))
         self._is_interrupted = False
@@ -63,8 +70,13 @@ class ListDelivery:
         self._stack.callback(self._display.close)
         self._added = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
         """A line for each delivered item that has added others: the position of the first, and their texts."""
-        if self._done is not None:
-            self._done.check_output(self._stdout)
+        self._list = RunList(self._source, self._reader, self._delivery.scratch)
+        done = self._done
+        self._recorder = Recorder(done, self._options.first_run, self._list, self._reader) if done else None
+        if self._recorder is not None:
+            self._changes.note_edits = self._recorder.note_edits
+        if self._failed_files is not None:
+            self._stack.enter_context(closing(self._failed_files))
         return self
 
     def __exit__(self, *error: Any) -> None:
@@ -91,6 +103,13 @@ class ListDelivery:
         for records in self._reader.iter_rest():
             self._write_all(records)
 
+    def take(self, positions: Container[int], run: "RunDocument") -> None:
+        """Deliver some results of a run that has ended, without a conclusion."""
+        self._wanted = positions
+        self.deliver_rest()
+        self.report_files(run)
+        self._deliver_changes()
+
     def _write_all(self, records: Iterator[Record]) -> None:
         with self._defer_interruption():
             for record in records:
@@ -103,54 +122,78 @@ class ListDelivery:
                 if self._is_interrupted:
                     break
             self._stdout.flush()
+            if self._failed_files is not None:
+                self._failed_files.save()
             if self._done is not None:
                 self._done.commit(self._stdout)
             if self._receipt is not None:
                 self._receipt.commit(self._stdout)
 
-    def _was_delivered(self, row: Row) -> bool:
+    def _is_skipped(self, row: Row) -> bool:
+        is_recorded = self._recorder is not None and self._recorder.has_result(row)
         if self._receipt is not None:  # the record may have the item from another run
             return self._receipt.has_delivered(row)
-        return self._done is not None and self._done.record.has_result(row, self._options.first_run)
+        return is_recorded or (self._wanted is not None and row.position not in self._wanted)
 
     def _write(self, record: Record) -> None:
-        row = record.row
+        row = self._row = record.row
         if row.added:
             self._added.write(json.dumps([row.added_start, row.added]).encode() + b"\n")
-        if self._done is not None and not row.key:
-            raise UserError("--done applies only to a run that was started with it", "omit it")
-        if self._was_delivered(row):
+        if self._is_skipped(row):
             return
-        self._current_item = row.item
         failure_count = self._files.notes.failure_count
-        names = self._writer.write(record, prints=self._receipt is None or not self._receipt.has_printed(row))
+        names = self._write_files(record)
+        self._print(record, names)
         self._changes.add_result(_describe_result(row))
-        if self._done is None and self._receipt is None:
+        if self._recorder is None and self._receipt is None:
             return
         self._stdout.flush()  # a kill must not find a part of the item in the buffer
-        files = [Path(self._options.destination.directory, name) for name in names]
+        files = [] if row.error else [Path(self._options.destination.directory, name) for name in names]
+        if self._recorder is not None and self._files.notes.failure_count == failure_count:
+            self._recorder.remove_earlier_files(row, files, self._files.remove)
         has_files = self._files.notes.failure_count == failure_count
+        has_change = self._changes.has_change(row.number)
         if self._receipt is not None:
-            self._receipt.add(row, files, has_files=has_files and not self._changes.has_change(row.number))
-        if self._done is None or not has_files:
-            return
-        if self._changes.has_change(row.number):
-            self._awaiting_changes.append((row, files))
-        else:
-            self._done.add(row, self._options.first_run, files)
+            self._receipt.add(row, files, has_files=has_files and not has_change)
+        if self._recorder is not None and has_files:
+            self._recorder.add(row, files, awaits_change=has_change)
 
-    def _find_rival(self, path: Path) -> str:
-        writer = self._done.record.writers.get(self._done.name_file(path), "") if self._done is not None else ""
-        if not writer and self._receipt is not None:
+    def _write_files(self, record: Record) -> list[str]:
+        """The files of a group cannot be told apart, so they all go to the output directories."""
+        row = record.row
+        if self._failed_files is None:
+            return write_files(self._outputs, record, self._files.write)
+        is_failed = bool(row.error) and not self._is_failed_group(row)
+        names = write_files(self._outputs, record, self._failed_files.write if is_failed else self._files.write)
+        self._failed_files.note(row.item, names if is_failed else ())
+        return names
+
+    def _is_failed_group(self, row: Row) -> bool:
+        return row.has_archived_files and row.is_repeated and (not row.error or self._list.is_grouped)
+
+    def _print(self, record: Record, names: list[str]) -> None:
+        row = record.row
+        if self._spool is None:
+            if not any(log is not None and log.has_printed(row) for log in (self._recorder, self._receipt)):
+                self._printer.print(record, names)
+        elif self._options.as_json or row.is_final or not row.error:  # any other failure keeps the earlier output
+            self._printer.print(record, names)
+            self._spool.end_item(row)
+
+    def _explain_keeping(self, path: Path) -> str:
+        row = self._row
+        force = self._options.force
+        if not force and self._is_failed_group(row):
+            return "an item of its group has failed"
+        writer = self._recorder.claim_file(row, path, force=force) if self._recorder is not None else ""
+        if not writer and not force and self._receipt is not None and self._receipt.find_writer(path) != row.item:
             writer = self._receipt.find_writer(path)
-        return "" if writer == self._current_item else writer
+        return writer and f"it is the result of {writer}"
 
     def _deliver_changes(self) -> bool:
         has_all = deliver_changes(self._changes, self._delivery)
-        if self._done is not None:
-            for row, files in self._awaiting_changes:
-                if row.number not in self._changes.undelivered:
-                    self._done.add(row, self._options.first_run, files)
+        if self._done is not None and self._recorder is not None:
+            self._recorder.add_changed(self._changes.undelivered)
             self._done.commit(self._stdout)
         return has_all
 
@@ -190,6 +233,13 @@ class ListDelivery:
         if self._receipt is not None:
             has_all_results = not self._reader.header.get("may_lack_results")
             self._receipt.commit(self._stdout, is_complete=has_all_files and has_all_results)
+        done = self._done
+        if done is not None and done.record.attended_run == self._options.first_run and self._stdout.make_durable():
+            done.note_attended("")
+        if self._failed_files is not None and self._failed_files.example:
+            print_message(
+                f"the files of failed items are kept apart, such as {escape_name(self._failed_files.example)}"
+            )
         is_success = run["status"] == "success" and has_all_files
         if is_success:
             self._stdout.raise_if_closed()
@@ -220,7 +270,20 @@ class ListDelivery:
             if options.failed_file is not None and (not has_result or self._failures.has(position)):
                 unsuccessful.append(item.text)
             if not has_result and options.as_json:
-                self._writer.write_unfinished(position + item.shift + 1, item.text)
+                self._printer.print_unfinished(position + item.shift + 1, item.text)
+                if self._spool is not None:
+                    self._spool.end_item(
+                        Row(
+                            position,
+                            item.text,
+                            0,
+                            "",
+                            0,
+                            0,
+                            shift=item.shift,
+                            key=item.key or compute_key(item.text).hex(),
+                        )
+                    )
         if options.failed_file is not None:
             options.failed_file.write_bytes(encode_list(unsuccessful))
 

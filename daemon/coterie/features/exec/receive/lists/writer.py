@@ -1,66 +1,66 @@
-"""Writes the result of one item: its files first, and then its standard output or its JSON record."""
+"""Writes the result of one item: its files, and its standard output or its JSON record."""
 
 import base64
 import codecs
 import json
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import chain
-from typing import Final
+from typing import IO, Final, Protocol
 
-from coterie.features.exec.local.standard_output import StandardOutput
-from coterie.features.exec.receive.local_files import LocalFiles, is_result
+from coterie.features.exec.receive.local_files import is_result
+from coterie.formats.file_archive import FileEntry, iter_entries
 from coterie.lists.reading import OutputReader
 from coterie.lists.records import Record, Row
 
 ITEM_SCHEMA: Final = "coterie.item/1"
 
 
-class ResultWriter:
+class Sink(Protocol):
+    def write(self, data: bytes, /) -> None: ...
+
+
+def write_files(outputs: OutputReader, record: Record, write: Callable[[FileEntry, IO[bytes], int], str]) -> list[str]:
+    """Return the names of those that are not directories. Raise UserError, OSError and the errors of a damaged zip."""
+    written = ((entry, write(entry, content, record.row.number)) for entry, content in _iter_files(outputs, record))
+    return [name for entry, name in written if is_result(entry)]
+
+
+def _iter_files(outputs: OutputReader, record: Record) -> Iterator[tuple[FileEntry, IO[bytes]]]:
+    yield from record.iter_files()
+    if record.row.has_archived_files:
+        archive = outputs.open_archive(record.row.parts)
+        for entry, info in iter_entries(archive):
+            with archive.open(info) as content:
+                yield entry, content
+
+
+class ResultPrinter:
     """The methods raise UserError, OSError and the errors of a damaged zip."""
 
-    def __init__(
-        self, outputs: OutputReader, files: LocalFiles, stdout: StandardOutput, run: str, *, as_json: bool
-    ) -> None:
-        self._run = run
+    def __init__(self, outputs: OutputReader, sink: Sink, run: str, *, as_json: bool) -> None:
         self._outputs = outputs
-        self._files = files
-        self._stdout = stdout
+        self._sink = sink
+        self._run = run
         self._as_json = as_json
 
-    def write(self, record: Record, *, prints: bool = True) -> list[str]:
-        """Return the names of its files."""
-        names = self._write_files(record)
-        if not prints:
-            return names
+    def print(self, record: Record, names: Sequence[str]) -> None:
+        """`names` are those of its files."""
         if self._as_json:
-            self._write_json(record, names)
+            self._print_json(record, names)
         elif not record.row.error:
             for chunk in self._outputs.iter_stdout(record):
-                self._stdout.write(chunk)
-        return names
+                self._sink.write(chunk)
 
-    def write_unfinished(self, number: int, item: str) -> None:
+    def print_unfinished(self, number: int, item: str) -> None:
         unknown = dict.fromkeys(("machine", "started_at", "duration_s", "exit_code", "error"))
         fields = {"schema": ITEM_SCHEMA, "number": number, "item": item, "status": "unfinished", **unknown}
-        self._stdout.write(
-            json.dumps({**fields, "tries": 0, "run": self._run, "files": [], "output": None}).encode() + b"\n"
-        )
+        fields |= {"tries": 0, "run": self._run, "files": [], "output": None}
+        self._sink.write(json.dumps(fields).encode() + b"\n")
 
-    def _write_files(self, record: Record) -> list[str]:
-        """Return the names of those that are not directories."""
-        row = record.row
-        if row.has_archived_files:
-            return self._files.extract(self._outputs.open_archive(row.parts), row.number)
-        names: list[str] = []
-        for entry, content in record.iter_files():
-            name = self._files.write(entry, content, row.number)
-            if is_result(entry):
-                names.append(name)
-        return names
-
-    def _write_json(self, record: Record, names: list[str]) -> None:
+    def _print_json(self, record: Record, names: Sequence[str]) -> None:
         """The output is written in chunks, because it can have any size."""
-        write = self._stdout.write
+        write = self._sink.write
         fields = {**_describe(record.row), "run": self._run, "files": names}
         write(json.dumps(fields).encode().removesuffix(b"}") + b', "output": "')
         decoder = codecs.getincrementaldecoder("utf-8")("replace")

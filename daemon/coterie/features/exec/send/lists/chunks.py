@@ -3,10 +3,12 @@
 import codecs
 import csv
 import os
+import re
 import shutil
 import stat
 import sys
-from collections.abc import Iterator
+from bisect import bisect
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
@@ -40,6 +42,17 @@ class Chunks:
         self.source = source
         self.path = _make_seekable(source, scratch / "chunked")
         self._size = size or DEFAULT_SIZE
+        self._kept: Mapping[int, int] = {}
+        self._divide()
+
+    def divide(self, kept: Mapping[int, int]) -> None:
+        """Keep the chunks of an earlier division. `kept` has the last line of each, by its first."""
+        if kept != self._kept:
+            self._kept = kept
+            self._divide()
+
+    def _divide(self) -> None:
+        source = self.source
         self.boundaries: list[Boundary] = []
         with self.path.open("rb") as file:
             self.status = os.fstat(file.fileno())
@@ -59,10 +72,9 @@ class Chunks:
         for start, end in zip(self.boundaries, self.boundaries[1:], strict=False):
             yield f"lines {start.lines + 1}-{end.lines}"
 
-    @property
-    def total_bytes(self) -> int:
-        """With the header in each chunk."""
-        return self.boundaries[-1].offset + self.boundaries[0].offset * (len(self) - 1)
+    def measure(self, position: int) -> int:
+        """Return the size of a chunk, with the header."""
+        return self.boundaries[0].offset + self.boundaries[position + 1].offset - self.boundaries[position].offset
 
     def iter_content(self, file: BinaryIO, position: int) -> Iterator[bytes]:
         yield from read_range(file, 0, self.boundaries[0].offset)
@@ -71,10 +83,16 @@ class Chunks:
     def _divide_lines(self, file: BinaryIO) -> Iterator[Boundary]:
         start = Boundary(0, 0)
         yield start
+        firsts = sorted(self._kept)
         while start.offset < self.status.st_size:
-            lines = (
-                _skip_lines(file, self._size.number) if self._size.is_lines else _skip_bytes(file, self._size.number)
-            )
+            if start.lines + 1 in self._kept:
+                lines = _skip_lines(file, self._kept[start.lines + 1] - start.lines)
+            else:
+                lines = (_skip_lines if self._size.is_lines else _skip_bytes)(file, self._size.number)
+                following = bisect(firsts, start.lines)
+                if following < len(firsts) and firsts[following] <= start.lines + lines:
+                    file.seek(start.offset)
+                    lines = _skip_lines(file, firsts[following] - 1 - start.lines)
             if file.tell() == start.offset:  # the file has shrunk, which its packer reports
                 return
             start = Boundary(file.tell(), start.lines + lines)
@@ -87,7 +105,9 @@ class Chunks:
         records = 0
         for end in ends:
             records += 1
-            if (records if self._size.is_lines else end.offset - start.offset) >= self._size.number:
+            is_full = (records if self._size.is_lines else end.offset - start.offset) >= self._size.number
+            last_line = self._kept.get(start.lines + 1)
+            if end.lines >= last_line if last_line else is_full or end.lines + 1 in self._kept:
                 yield end
                 start = end
                 records = 0
@@ -127,6 +147,12 @@ class Chunks:
         except csv.Error as error:
             hint = "to divide it at every line end and without a header, use: --each-chunk - <FILE"
             raise UserError(f"line {end.lines + 1} of {self.source} is not valid CSV: {error}", hint) from None
+
+
+def parse_lines(item: str) -> tuple[int, int]:
+    """Return the first and the last line of a chunk, or zeros for any other item."""
+    match = re.fullmatch(r"lines ([0-9]{1,18})-([0-9]{1,18})", item)
+    return (int(match[1]), int(match[2])) if match and int(match[1]) <= int(match[2]) else (0, 0)
 
 
 def _make_seekable(source: Path, spool: Path) -> Path:

@@ -3,7 +3,7 @@
 import glob
 import os
 import shlex
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import chain, takewhile
 from pathlib import Path
 
@@ -26,6 +26,10 @@ class InputFiles:
         """The path of each such file, by its name."""
         names = [name for pattern in patterns for name in self._match(os.path.expanduser(pattern))]
         self.names = list(dict.fromkeys(names))
+        self.inside = [name for name in self.names if name not in self.outside]
+
+    def drop(self, is_dropped: Callable[[str], bool]) -> None:
+        self.names = [name for name in self.names if not is_dropped(name)]
         self.inside = [name for name in self.names if name not in self.outside]
 
     def locate(self, name: str) -> str:

@@ -44,8 +44,8 @@ def measure_inputs(files: InputFiles, names: Iterable[str]) -> int:
     return total
 
 
-def measure_chunks(chunks: Chunks) -> int:
-    return chunks.total_bytes + len(chunks) * _FRAME_OVERHEAD_BYTES
+def measure_chunks(chunks: Chunks, positions: Iterable[int]) -> int:
+    return sum(chunks.measure(position) + _FRAME_OVERHEAD_BYTES for position in positions)
 
 
 class InputPacker:

@@ -7,6 +7,7 @@ from zipfile import ZIP_DEFLATED, ZipFile
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.options import Options
 from coterie.features.exec.send.lists.inputs import InputPacker
+from coterie.features.exec.send.lists.subset import Subset
 from coterie.features.exec.send.tree import append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.features.exec.send.workflow import CHECKOUT, JOB_MODULE, WorkflowBuilder
@@ -55,19 +56,20 @@ def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
 
 def upload_list(
     uploads: Uploads,
-    plan: Plan,
+    subset: Subset,
     items: Iterable[Item],
     packer: InputPacker | None,
-    known_keys: Iterable[bytes],
     *,
     is_scheduled: bool,
 ) -> None:
     """If there is a `packer`, it sends the files while `items` is iterated."""
     path = uploads.scratch / "list.zip"
     with ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1) as archive:
-        write_items(archive, items)
-        write_known_keys(archive, known_keys)
-        write_plan(archive, replace(plan, pack_starts=tuple(packer.starts)) if packer else plan)
+        write_items(archive, subset.complete(items))
+        write_known_keys(archive, subset.known_keys)
+        write_plan(archive, replace(subset.plan, pack_starts=tuple(packer.starts)) if packer else subset.plan)
+        if subset.recipe is not None:
+            subset.recipe.write(archive)
     if is_scheduled:
         append_to_source(uploads.source, [(SCHEDULED_ARCHIVE, path.read_bytes())])
     else:

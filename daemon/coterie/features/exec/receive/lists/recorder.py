@@ -1,0 +1,94 @@
+"""Enters the results of one run in the record of `--done`, and removes the files that they make obsolete."""
+
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from coterie.features.exec.local.done_file import DoneFile
+from coterie.features.exec.receive.lists.run_list import RunList
+from coterie.features.items.done_record import SLOT_BYTES, Edit
+from coterie.lists.reading import ListReader
+from coterie.lists.records import Row
+from coterie_protocols.errors import UserError
+
+
+class _Waiting(NamedTuple):
+    row: Row
+    files: Sequence[Path]
+
+
+class Recorder:
+    """`run` is the first attempt. The methods raise UserError or OSError, or as a damaged zip does."""
+
+    def __init__(self, done: DoneFile, run: str, run_list: RunList, reader: ListReader) -> None:
+        self._done = done
+        self._record = done.record
+        self._run = run
+        self._list = run_list
+        self._reader = reader
+        self._opened: object = self
+        """The value of the reader's `opened` that the record has. At first, it is none of the possible ones."""
+        self._waiting: dict[int, _Waiting] = {}
+        """The items that count as done once their changes have been delivered, by their numbers."""
+
+    @property
+    def _repeats(self) -> Container[str]:
+        return self._list.recipe.repeats if self._list.recipe else ()
+
+    def has_result(self, row: Row) -> bool:
+        if not row.key:
+            raise UserError("--done applies only to a run that was started with it", "omit it")
+        return self._record.has_result(row, self._run, self._list.recipe)
+
+    def has_printed(self, row: Row) -> bool:
+        return (bytes.fromhex(row.key), self._run) in self._record.shown
+
+    def claim_file(self, row: Row, path: Path, *, force: bool) -> str:
+        """Call it before `row` replaces a file. Return the item whose file it is, if that forbids it.
+
+        An item that this run repeats gives its file up. Its result is then stale, in case the run does not get to it.
+        """
+        name = self._done.files.to_name(path)
+        slot = bytes.fromhex(row.key)[:SLOT_BYTES]
+        others = [owner for owner in self._done.files.list_owners(name) if not owner.key.startswith(slot)]
+        for owner in () if force else others:
+            if owner.run == self._run or owner.key[:SLOT_BYTES].hex() not in self._repeats:
+                return owner.item
+        for owner in others:
+            rest = tuple(other for other in owner.files if other != name)
+            self._done.add(self._record.put(owner._replace(files=rest, overwritten=not force)))
+        return ""
+
+    def remove_earlier_files(self, row: Row, files: Iterable[Path], remove: Callable[[Path], None]) -> None:
+        earlier = self._record.results.get(bytes.fromhex(row.key)[:SLOT_BYTES])
+        if earlier is not None and not row.error:
+            for path in self._done.files.list_abandoned(earlier, map(self._done.files.to_name, files)):
+                remove(path)
+
+    def add(self, row: Row, files: Sequence[Path], *, awaits_change: bool) -> None:
+        if not awaits_change:
+            self._add_result(row, files)
+            return
+        self._waiting[row.number] = _Waiting(row, files)
+        if not self.has_printed(row):
+            self._done.add(self._record.write(shown=row.key, run=self._run))
+
+    def _add_result(self, row: Row, files: Sequence[Path]) -> None:
+        recipe = self._list.recipe
+        if recipe is not None and self._opened is not self._reader.opened:
+            self._opened = self._reader.opened
+            self._done.append(self._record.add_dependencies(recipe, self._reader.opened))
+        names = list(map(self._done.files.to_name, files))
+        self._done.add(self._record.add_result(row, self._run, names, recipe), files)
+        self._done.files.note_written(bytes.fromhex(row.key), names)
+
+    def note_edits(self, number: int, edits: Mapping[str, Edit]) -> None:
+        """Call it before they are applied, so that no kill leaves an edited file that looks new."""
+        if number in self._waiting:
+            self._done.append(self._record.add_edits(self._waiting[number].row.key, self._run, edits))
+
+    def add_changed(self, undelivered: Container[int]) -> None:
+        for number, (row, files) in self._waiting.items():
+            if number not in undelivered:
+                self._add_result(row, files)
+        self._waiting.clear()
