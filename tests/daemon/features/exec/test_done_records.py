@@ -3,6 +3,7 @@
 import io
 from email.utils import formatdate
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 from hypothesis import given
@@ -11,13 +12,14 @@ from hypothesis import strategies as st
 from coterie.features.exec.job.executor.requests import Requests, Retry
 from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.items.done_record import HEADER, DoneRecord, compute_file_key, compute_key
+from coterie.features.items.recipe import RECIPE_MEMBER, Recipe
 from coterie.features.items.review import Review
 from coterie.lists.host_names import find_host
 from coterie.lists.order import ResultOrder
 from coterie.lists.plan import ITEMS_MEMBER, Item, Plan
 from coterie.lists.records import Record, Row
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import BadMessage, UserError
 from support.exec_submission import Submitted
 
 
@@ -211,3 +213,37 @@ def test_a_retry_takes_seconds_a_date_or_never(tmp_path) -> None:
     assert 500 < take(formatdate(unix_ms() / 1000 + 600, usegmt=True)).pause_s <= 600
     with pytest.raises(UserError, match="'soon'"):
         take("soon")
+
+
+def review_tree(record: DoneRecord, files: dict[str, str], **fields) -> Review:
+    return Review(record, [compute_key("a")], Plan(1), Recipe({}, files, **fields))
+
+
+@pytest.mark.parametrize(
+    ("changes", "fields", "reason"),
+    [
+        ({}, {}, None),
+        ({"README": "2"}, {}, "README has changed"),
+        ({"new": "1"}, {}, "new is new"),
+        ({"result": "2", "later": "1"}, {"delivered": {"result", "later"}}, None),
+        ({"monday.log": "1"}, {}, None),
+    ],
+)
+def test_the_whole_tree_counts_if_the_opened_files_are_unknown(changes, fields, reason) -> None:
+    files = {"README": "1", "result": "1"}
+    recipe = Recipe({}, files, delivered={"result"}, own={"monday.log"})
+    record = DoneRecord()
+    content = HEADER + record.add_dependencies(recipe, None) + record.add_result(build_row("a"), "run", (), recipe)
+    review = review_tree(read(content), files | changes, **{"delivered": {"result"}, **fields})
+    assert review.stale.get(compute_key("a")) == reason
+    kept = read(content + review.keep())
+    assert not review_tree(kept, files | changes, **{"delivered": {"result"}, **fields}).stale
+    assert review_tree(kept, files | changes | {"README": "3"}).stale
+
+
+@given(st.binary(max_size=30) | st.sampled_from([b"[]", b"{}", b'{"settings": {"a": 1}}']))
+def test_a_damaged_recipe_is_refused(content: bytes) -> None:
+    with ZipFile(io.BytesIO(), "w") as archive:
+        archive.writestr(RECIPE_MEMBER, content)
+        with pytest.raises(BadMessage):
+            Recipe.read_untrusted(archive)
