@@ -12,6 +12,8 @@ from typing import Final, Literal, TypeVar
 
 from coterie_protocols.names import Cid, PeerId, Status
 
+HOLD_S_MAX: Final = 120.0
+"""How long a peer that has lost the quorum during a run holds back its results."""
 QUORUM_WAIT: Final = "waiting for a quorum"
 """The start of the reason of a job that cannot start until enough voters return."""
 NO_MACHINE: Final = "no Windows or macOS machine"

@@ -105,12 +105,14 @@ def test_a_lost_connection_is_named_and_ctrl_c_still_cancels(mac, is_ctrl_c: boo
             [ssh] = psutil.Process(process.pid).children()
             (mac.top / "ssh_config").rename(mac.top / "away")
             ssh.kill()
+            notice = next(line for line in process.stdout if "for the daemon to return" in line)
+            os.killpg(process.pid, signal.SIGINT)
         output = process.stdout.read()
     if is_ctrl_c:
         assert "cancelled" in output
     else:
         (mac.top / "away").rename(mac.top / "ssh_config")
-        assert "SSH" in output
+        assert "SSH" in notice
         assert "the run continues; for its output: coterie output" in output
         run_remotely(mac, "coterie cancel last")
 

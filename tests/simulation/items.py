@@ -234,6 +234,10 @@ class ItemSwarm:
         self.directory = directory
         self.plan = plan
         self.workers = name_workers(machines)
+        self.client = CLIENT
+        """The machine that submits the list and follows it."""
+        self.copies: list[str] = []
+        """The other machines that have its items from the start, as after `coterie exec` has copied them."""
         members = [*(Member(name, slots=slots) for name in self.workers), Member(CLIENT, roles=("submit",), slots=0)]
         self.swarm = Swarm(SwarmSettings(seed=seed, acquainted=True), members, faults)
         self.behave: Callable[[int, int, str], Behavior] = lambda position, number, machine: Behavior()
@@ -319,6 +323,10 @@ class ItemSwarm:
     def list_dispatchers(self) -> list[Attempt]:
         return self.swarm.journal.of(self._run_id, DISPATCHER)
 
+    def is_held(self) -> bool:
+        node = self._client
+        return node.finality.is_delivery_held(node.runs.get(self._run_id), node.now().monotonic)
+
     async def strike(self, fault) -> None:
         """Return when the fault is over."""
         await self.swarm.suffer(fault)
@@ -354,20 +362,22 @@ class ItemSwarm:
 
     @property
     def _client(self):
-        return self.swarm.machines[CLIENT].peer.node
+        return self.swarm.machines[self.client].peer.node
 
     async def _submit(self):
         buffer = io.BytesIO()
         with ZipFile(buffer, "w") as archive:
             write_items(archive, map(Item, self.items))
             write_plan(archive, self.plan)
-        items = Artifact(name_list(DISPATCHER), self.swarm.blob(CLIENT, buffer.getvalue()), buffer.tell())
+        items = Artifact(name_list(DISPATCHER), self.swarm.blob(self.client, buffer.getvalue()), buffer.tell())
+        for name in self.copies:
+            self.swarm.blob(name, buffer.getvalue())
         pilots = (
             TaskSpec(f"{PILOTS} ({number})", PILOTS, (), (PILOT_LABEL, FORMATS_LABEL), continue_on_error=True)
             for number in range(len(self.workers) + 2)
         )
         tasks = (TaskSpec(DISPATCHER, DISPATCHER, (), (DISPATCHER_LABEL, FORMATS_LABEL)), *pilots)
-        op = replace(independent_submit(self.swarm.blob(CLIENT), 1), tasks=tasks, artifacts=(items,))
+        op = replace(independent_submit(self.swarm.blob(self.client), 1), tasks=tasks, artifacts=(items,))
         if self.plan.is_at_most_once:
             op = replace(op, guarantee="at-most-once")
         self._run_id = await self._client.submit(op)
@@ -377,7 +387,9 @@ class ItemSwarm:
         self.opened = frozenset()
         while True:
             run = self._client.runs.get(self._run_id)
-            page = await persist(partial(self._services[CLIENT].reader.read, run, DISPATCHER, cursor, follows=True))
+            page = await persist(
+                partial(self._services[self.client].reader.read, run, DISPATCHER, cursor, follows=True)
+            )
             (header, _), *frames = iter_frames_untrusted(page)
             if header["is_empty"]:
                 continue
@@ -408,8 +420,8 @@ class ItemSwarm:
 
     async def _read_archived(self, run, row):
         [part] = row.parts
-        await persist(partial(self._services[CLIENT].reader.fetch, run, part.blob))
-        return self.swarm.machines[CLIENT].files.read_bytes(part.blob)[row.stdout_offset :][: row.stdout_size]
+        await persist(partial(self._services[self.client].reader.fetch, run, part.blob))
+        return self.swarm.machines[self.client].files.read_bytes(part.blob)[row.stdout_offset :][: row.stdout_size]
 
 
 async def persist(request):

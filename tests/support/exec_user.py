@@ -58,5 +58,15 @@ def finish(process: subprocess.Popen, code: int) -> tuple[bytes, str]:
     return stdout, stderr.decode()
 
 
+def read_until(stream, text: str) -> str:
+    """Read without a buffer, because `finish` would not see what that has."""
+    seen = b""
+    while text.encode() not in seen:
+        byte = stream.raw.read(1)
+        assert byte, seen
+        seen += byte
+    return seen.decode()
+
+
 def find_run(stderr: str) -> str:
     return re.search(r"^waiting for run (\w+)", stderr, re.MULTILINE)[1]

@@ -60,6 +60,8 @@ Distributed maps and `coterie exec`:
   coterie.features.state.command_step:OUTPUTS_MAX: Output directories of a command with `--state`
   coterie.system.stop_times:STATE_GRACE_S: Time that such a command has to exit after SIGTERM
   coterie.features.exec.job.capture:STOP_GRACE_S: The same without `--state`
+  coterie.client.calls.waiting_client:RESTART_WAIT_S_MAX: Wait of `exec`, `output` and `Client.map` for their daemon to return
+  coterie_protocols.results:HOLD_S_MAX: Time for which a machine that has lost the quorum holds back their results
   coterie.features.exec.send.workflow:INVOCATION_BYTES_MAX: Size of the command with its `--env` and `--setup`
 
 Jobs and steps:

@@ -8,7 +8,6 @@ from contextlib import closing
 
 import pytest
 
-from coterie.client.calls.connection import StreamEnded
 from support.exec_user import WAIT_S_MAX, User, find_run, finish
 from support.real_daemon import ThreeDaemonCluster, until
 
@@ -80,12 +79,11 @@ def test_a_stop_without_a_quorum_keeps_the_shutdown(cluster, user, state) -> Non
     for daemon in (first, third, worker):
         assert daemon.run_command("down").code == 0
         daemon.wait_for_exit()
-    run = find_run(finish(process, StreamEnded.exit_code)[1])
     for daemon in cluster.daemons:
         daemon.start()
     for daemon in cluster.daemons:
         daemon.wait_until_ready()
-    stdout, stderr = user.read(run, "--follow")
+    stdout, stderr = finish(process, 0)
     assert stdout == ALL_PAGES
     assert "unclean" not in stderr
 

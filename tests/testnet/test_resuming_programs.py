@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from coterie.app.init_and_join import init_coterie
-from coterie.client.calls.connection import StreamEnded
 from coterie.features.state.request import SOCKET_VARIABLE, request_save
 from support.exec_user import User, find_run, finish
 from support.node_packages import install_python_packages
@@ -60,7 +59,6 @@ class Crawl:
     def restart(self) -> None:
         result = self.daemon.run_command("restart")
         assert result.code == 0, result.stderr
-        self._follow_run()
 
     def press_ctrl_c(self) -> None:
         self.process.send_signal(signal.SIGINT)
@@ -79,12 +77,6 @@ class Crawl:
         self.daemon.start()
         self.site.released.set()
         self.daemon.wait_until_ready()
-        self._follow_run()
-
-    def _follow_run(self) -> None:
-        """`exec` has ended with its daemon. Do what its hint says."""
-        run = find_run(finish(self.process, StreamEnded.exit_code)[1])
-        self.process = self.user.start(run, "--follow", verb="output")
 
     def finish(self) -> tuple[str, str]:
         """Also check that the program has continued, because one that starts over returns every page too."""

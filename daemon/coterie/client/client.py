@@ -161,6 +161,7 @@ class Client:
         The map starts now. A failed item raises `ItemFailed` in its turn, or yields that with `return_exceptions`.
         That exception, Ctrl-C, and closing or dropping the iterator after its first result cancel the remaining items.
         Raise UserError if the map cannot be submitted, if no machine can load the function, or if an item leaves files.
+        If the daemon stops, the iterator warns, and waits up to three minutes for it to return.
         """
         from coterie.client.map_following import MapFollower
         from coterie.client.map_submission import submit_map

@@ -1,6 +1,5 @@
 """Fetches the results of a list over the control socket."""
 
-import io
 from collections.abc import Iterable
 from typing import Final
 
@@ -20,10 +19,7 @@ class DaemonList:
         self._route = f"/v1/lists/{quote_segment(run)}/{quote_segment(job)}"
 
     def fetch_page(self, cursor: Cursor, *, follows: bool) -> bytes:
-        """A page can have tens of megabytes. Unlike a join, the buffer does not need them twice."""
-        page = io.BytesIO()
-        page.writelines(self._calls.get_stream(f"{self._route}/results", FETCH_S_MAX, {**cursor, "follow": follows}))
-        return page.getvalue()
+        return self._calls.get_bytes(f"{self._route}/results", FETCH_S_MAX, {**cursor, "follow": follows})
 
     def iter_blob(self, cid: str) -> Iterable[bytes]:
         return self._calls.get_stream(f"{self._route}/blobs/{quote_segment(cid)}", FETCH_S_MAX, {})

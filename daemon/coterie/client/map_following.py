@@ -12,6 +12,8 @@ from tempfile import TemporaryFile
 from typing import Any, Final
 
 from coterie.client.calls.client import Client
+from coterie.client.calls.connection import DaemonNotRunning
+from coterie.client.calls.waiting_client import WaitingClient
 from coterie.client.item_failure import build_item_failure
 from coterie.client.list_source import DaemonList
 from coterie.client.map_submission import SubmittedMap
@@ -20,7 +22,7 @@ from coterie.client.run import Run
 from coterie.client.run_results import ResultReader
 from coterie.engine.queue.item_results import describe_left_files, parse_failure
 from coterie.formats.lines import strip_control_characters
-from coterie.lists.reading import ListReader, OutputReader
+from coterie.lists.reading import HELD_NOTICE, ListReader, OutputReader
 from coterie.lists.records import Record, Row
 from coterie_protocols.errors import UserError
 
@@ -62,7 +64,9 @@ def _close_if_alive(reference: "weakref.ref[Generator[Any]]") -> None:
 
 class MapFollower:
     def __init__(self, calls: Client, submitted: SubmittedMap, *, returns_exceptions: bool) -> None:
-        self._calls = calls
+        self._direct_calls = calls
+        """For the cancellation, which must not keep a caller that has stopped."""
+        self._calls = calls = WaitingClient(calls, self._warn)
         self._map = submitted
         self._returns_exceptions = returns_exceptions
         self._source = DaemonList(calls, submitted.run, submitted.job)
@@ -99,8 +103,11 @@ class MapFollower:
         stopper: Row | None = None
         while not reader.has_ended:
             self._progress.show(self._calls, self._map.run)
+            was_held = reader.is_held
             records = reader.read(follows=True)
             self._progress.clear()
+            if reader.is_held and not was_held:
+                self._warn(HELD_NOTICE)
             for record in records:
                 if stopper is None and record.row.left_advice:
                     stopper = record.row
@@ -140,10 +147,17 @@ class MapFollower:
         warnings.warn(strip_control_characters(notice), stacklevel=1)
 
     def _cancel(self) -> None:
+        calls = self._direct_calls
+        continuation = f"the run continues without the daemon; to stop it later: coterie cancel {self._map.run}"
+        if self._calls.away_since is not None:
+            self._warn(continuation)
+            return
         try:
-            self._calls.cancel(self._map.run, "the caller of the map has stopped")
+            calls.cancel(self._map.run, "the caller of the map has stopped")
+        except DaemonNotRunning:
+            self._warn(continuation)
         except UserError as error:
-            if not Run(self._calls, self._calls.run(self._map.run)).done:
+            if not Run(calls, calls.run(self._map.run)).done:
                 warnings.warn(f"cannot cancel the run {self._map.run}: {error}", stacklevel=1)
 
     def _explain_end(self) -> UserError:

@@ -111,6 +111,7 @@ def build_run_view(
         finality=replica.finality.get_state(run),
         finality_note=explain_finality(replica, run),
         missing_voters=replica.finality.get_missing_voters(run),
+        is_delivery_held=replica.finality.is_delivery_held(run, now),
         warnings=(
             *map(str, find_artifact_conflicts(run, replica.runs)),
             *list_authority_warnings(replica, run),

@@ -210,6 +210,8 @@ class RunView:
     finality_note: str = ""
     missing_voters: tuple[str, ...] = ()
     """The unreachable voters, if too few are reachable for a quorum."""
+    is_delivery_held: bool = False
+    """Whether clients should wait with the results, because this machine has lost the quorum during the run."""
     cancelled_by: str | None = None
     """The peer that cancelled the run. It is also set if the jobs finished before they could be stopped."""
     cancelled_at: str | None = None

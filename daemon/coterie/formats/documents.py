@@ -314,6 +314,7 @@ class RunDocument(TypedDict):
     finality: NotRequired[Literal["unsupported", "pending", "provisional", "final"]]
     finality_note: NotRequired[str]
     missing_voters: NotRequired[list[str]]
+    is_delivery_held: NotRequired[bool]
     cancelled_by: NotRequired[str | None]
     cancelled_at: NotRequired[str | None]
     cancel_reason: NotRequired[str]

@@ -12,9 +12,14 @@ from coterie.lists.order import ResultOrder
 from coterie.lists.plan import VERSION
 from coterie.lists.records import Part, Record, decode_record_untrusted, iter_frames_untrusted
 from coterie_protocols.errors import UserError
+from coterie_protocols.results import HOLD_S_MAX
 
 _CHUNK_BYTES: Final = 3 * 256 * 1024
 """A multiple of 3, so that the chunks can be encoded in base64 one by one."""
+HELD_NOTICE: Final = (
+    f"holding back the results for up to {HOLD_S_MAX:g} s: this machine has lost contact with the majority of the "
+    "voters, which may accept other results"
+)
 
 Cursor = Mapping[str, object]
 
@@ -62,6 +67,8 @@ class ListReader:
         self.header: dict[str, Any] = {"total": 0, "done": 0, "failed": 0, "is_last": False, "is_final": False}
         """Of the last page that was not empty."""
         self.total = 0
+        self.is_held = False
+        """Whether the last page was empty because this machine has lost the quorum."""
         self.opened: frozenset[str] | None = frozenset()
         """The files of the source tree that were opened for the results so far, or None if any of them can have been.
 
@@ -76,6 +83,7 @@ class ListReader:
     def read(self, *, follows: bool) -> Iterator[Record]:
         """Fetch a page, and return the results that it releases. Unless all are taken, it is read again."""
         header, records = read_page(self._source, self._cursor, follows=follows)
+        self.is_held = header.get("is_held", False)
         if header["is_empty"]:
             return iter(())
         self.header = header

@@ -31,6 +31,7 @@ from coterie_protocols.scheduling.claims.workers import WorkerTaskQueues
 from coterie_protocols.scheduling.concurrency.group_watcher import GroupWatcher
 from coterie_protocols.scheduling.finality.confirmations import WAIT_REASON, ConfirmationGate
 from coterie_protocols.scheduling.finality.quorum import Quorum
+from coterie_protocols.scheduling.finality.quorum_loss import QuorumLoss
 from coterie_protocols.scheduling.lists.jobs import is_dispatcher, list_pilots_of
 from coterie_protocols.scheduling.lists.slot_sharing import SlotSharing
 from coterie_protocols.scheduling.lists.slotless_claimer import SlotlessClaimer
@@ -61,6 +62,7 @@ class Scheduler:
     leases: Leases = field(init=False)
     quorum: Quorum = field(init=False)
     confirmations: ConfirmationGate = field(init=False)
+    quorum_loss: QuorumLoss = field(init=False)
     router: Router = field(init=False)
     acknowledger: ClaimAcknowledger = field(init=False)
     member_limits: MemberLimits = field(init=False)
@@ -80,6 +82,7 @@ class Scheduler:
         self.leases = Leases(self.settings.lease_s)
         self.quorum = Quorum(self.me, self.state, self.presence)
         self.confirmations = ConfirmationGate(self.quorum)
+        self.quorum_loss = QuorumLoss(self.quorum)
         self.router = Router(self.presence)
         self.acknowledger = ClaimAcknowledger(self.leases, self.router)
         self.group_watcher = GroupWatcher(self.me, self.state, self.presence, self.confirmations)
@@ -106,6 +109,7 @@ class Scheduler:
     def consider(self, touched: Iterable[Touched], now: float) -> tuple[list[Op], list[Effect]]:
         """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""
         effects: list[Effect] = []
+        self.quorum_loss.advance(now)
         gated = [(id, None) for id in self.confirmations.advance(now)]
         resumed = *self.conditions.pop_retries(now), *self._pop_released()
         affected = self._find_affected_tasks([*touched, *gated, *resumed], effects)

@@ -551,6 +551,14 @@ class State:
         runs = (run for run in self._loaded.get_unfinished() if run.id in self._runs)
         return tuple(run for run in runs if run.is_valid(self.authority))
 
+    @property
+    def unsealed(self) -> list[Run]:
+        """The runs that are not final yet, apart from those that have ended long ago."""
+        return self._loaded.get_unsealed()
+
+    def has_event(self, cid: Cid) -> bool:
+        return self._clock.has_event(cid)
+
     def get_owners(self, run: Run) -> tuple[PeerId, ...]:
         """Return the submitter of a run and, if different, the member that registered its workflow."""
         assert run.submission is not None, "a known run has a submission"

@@ -89,13 +89,15 @@ class ChangeCounter:
 class RunFollower:
     """The latest state of a run, kept up to date by a daemon thread.
 
-    With `until_final`, a run with a provisional result does not count as finished.
+    With `until_final`, a run with a provisional result does not count as finished. Otherwise it does after
+    `seal_wait_s`, or as soon as no quorum is reachable.
     """
 
-    def __init__(self, client: Client, run: str, until_final: bool = False) -> None:
+    def __init__(self, client: Client, run: str, until_final: bool = False, seal_wait_s: float = SEAL_WAIT_S) -> None:
         self._client = client
         self._changes = ChangeCounter()
         self._until_final = until_final
+        self._seal_wait_s = seal_wait_s
         self._provisional_since: float | None = None
         self._set_run(client.run(run))
         self._changes.start_reader(self._follow)
@@ -110,7 +112,7 @@ class RunFollower:
         if run.get("finality") != "provisional":
             return run["status"] in RUN_FINISHED
         waited_s = monotonic() - (self._provisional_since or monotonic())
-        return not self._until_final and (bool(run["missing_voters"]) or waited_s >= SEAL_WAIT_S)
+        return not self._until_final and (bool(run["missing_voters"]) or waited_s >= self._seal_wait_s)
 
     def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, RunDocument]:
         """Wait up to `timeout_s` for a version after `seen`, and return (version, run).

@@ -1,6 +1,7 @@
 """The HTTP connection to a daemon's control socket. It uses only the standard library, for fast startup."""
 
 import http.client
+import io
 import json
 import os
 import socket
@@ -138,6 +139,8 @@ class Connection:
         """Whether this process is a job step, which may only submit worker tasks and read those of its run."""
         self.checks_release = False
         """Whether the next request must first make sure that the daemon is not older than OLDEST_DAEMON."""
+        self.away_since: float | None = None
+        """The monotonic time since which a `WaitingClient` has been waiting for the daemon, if it is."""
         token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
         self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
 
@@ -186,6 +189,12 @@ class Connection:
     def get_stream(self, path: str, timeout_s: float, query: Mapping[str, object]) -> Generator[bytes]:
         """Like `get`, for a response of any size."""
         return self._stream(add_query(path, query), timeout_s)
+
+    def get_bytes(self, path: str, timeout_s: float, query: Mapping[str, object]) -> bytes:
+        """Like `get_stream`, for a response that is of use only as a whole."""
+        body = io.BytesIO()  # unlike a join, it does not need tens of megabytes twice
+        body.writelines(self.get_stream(path, timeout_s, query))
+        return body.getvalue()
 
     def open_tunnel(self, target: str) -> tuple[socket.socket, str]:
         """Send a CONNECT request, and return a socket that leads to its target. The caller closes it.
@@ -400,8 +409,10 @@ def _read_body(response: http.client.HTTPResponse) -> bytes:
 
 def iter_chunks(response: http.client.HTTPResponse) -> Iterator[bytes]:
     """Yield the response body in chunks as they arrive."""
-    while chunk := response.read1(CHUNK_BYTES):  # raises IncompleteRead if the stream is interrupted
+    while chunk := response.read1(CHUNK_BYTES):  # raises IncompleteRead if a chunked body is interrupted
         yield chunk
+    if response.length:  # a body with a Content-Length just ends
+        raise http.client.IncompleteRead(b"", response.length)
 
 
 def iter_lines(chunks: Iterable[bytes]) -> Iterator[str]:

@@ -333,6 +333,9 @@ def _check_delivery(failed: Path | None, unordered: bool, *, is_waiting: bool) -
 
 
 def _get_client(socket: Path | None) -> "Client":
+    from coterie.cli.render.output import print_message
+    from coterie.client.calls.waiting_client import WaitingClient
+
     client = get_client(socket)
-    client.require_run_kinds("this command")
-    return client
+    client.require_run_kinds("this command")  # a daemon that is not running now is not worth waiting for
+    return WaitingClient(client, print_message)

@@ -157,7 +157,13 @@ class Session:
 
     def read(self, target: str | None, *, follow: bool) -> int:
         """Deliver a run. This changes nothing in the coterie, so Ctrl-C does not cancel the run either."""
-        return self._read_found(self._find(target), is_named=target is not None, follow=follow)
+        found = self._find(target)
+        try:
+            return self._read_found(found, is_named=target is not None, follow=follow)
+        except KeyboardInterrupt:
+            if self.client.away_since is not None:
+                print_message(self._describe_continuation(found["run"]))
+            raise
 
     def fetch_left(self, target: str | None, directory: Path) -> int:
         """Maps keep such files too, so the target can be any run."""
@@ -201,6 +207,8 @@ class Session:
             return replace(self, delivery=delivery)._read_list(run, is_named=is_named, follow=follow)
         if follow:
             run = wait_for_run(self.client, run["run"], self.delivery.shown)
+        elif _has_finished(run):
+            run = wait_until_stopped(self.client, run)  # its result may be held back
         _require_finished(run)
         _introduce(run, is_named=is_named)
         delivery = self._recall_delivery(found)
@@ -312,6 +320,9 @@ class Session:
             show_status(STARTING)
             run = wait()
         except KeyboardInterrupt:
+            if self.client.away_since is not None:
+                print_message(f"cannot cancel without the daemon, so {self._describe_continuation(run_id)}")
+                return INTERRUPTED
             self.client.cancel(run_id, "it was interrupted")
             print_message(f"cancelled; to continue: {self.delivery.format_retry(run_id)}")
             if self.delivery.failed_file is not None:  # its list is of use only with the other items' output
@@ -320,12 +331,15 @@ class Session:
                 print_message(f"for what has finished: {format_output(run_id)}")
             return INTERRUPTED
         except UserError as error:
-            error.hint = f"the run continues; for its output: {self.delivery.format_delivery(run_id)} --follow"
+            error.hint = self._describe_continuation(run_id)
             raise
         code = deliver(run)
         if not code and run["kind"] == "command" and sys.stderr.isatty():
             self._print_place(run)
         return code
+
+    def _describe_continuation(self, run_id: str) -> str:
+        return f"the run continues; for its output: {self.delivery.format_delivery(run_id)} --follow"
 
     def _print_place(self, run: "RunDocument") -> None:
         """This is only for a terminal, because a program expects the standard error of one command to be its own."""

@@ -65,8 +65,10 @@ class ResultReader:
         """Return a frame that describes the page, and then the frames of its records."""
         try:
             found = await (self._follow if follows else self._read_once)(run, task, cursor)
-            if found is None:
-                return encode_frame({"version": get_list_version(run, task), "is_empty": True})
+            # The quorum can be lost during a read, so this comes after it.
+            is_held = follows and self._is_held(run)
+            if found is None or is_held:
+                return encode_frame({"version": get_list_version(run, task), "is_empty": True, "is_held": is_held})
             excerpt = found.excerpt
             frames = found.tail if excerpt.segment is None else await self._read_segment(run, excerpt.segment, excerpt)
         except BadMessage as error:
@@ -90,11 +92,11 @@ class ResultReader:
         """Between two dispatchers, wait for the second, instead of searching for a save that it will continue."""
         node = self.journals.node
         deadline = trio.current_time() + FOLLOW_S_MAX
-        while not self._has_ended(run, task):
+        while self._is_held(run) or not self._has_ended(run, task):
             if trio.current_time() >= deadline:
                 return None
             with node.changes.watch() as changes:
-                found = await self._ask_until_ended(run, task, cursor)
+                found = None if self._is_held(run) else await self._ask_until_ended(run, task, cursor)
                 if found is not None:
                     return found
                 with trio.move_on_after(RETRY_S):
@@ -114,6 +116,10 @@ class ResultReader:
             found = await self._ask(run, task, cursor, follows=True)
             nursery.cancel_scope.cancel()
         return found
+
+    def _is_held(self, run: Run) -> bool:
+        node = self.journals.node
+        return node.finality.is_delivery_held(run, node.now().monotonic)
 
     def _has_ended(self, run: Run, task: str) -> bool:
         """A cancelled dispatcher has a status before it has stored its last results."""

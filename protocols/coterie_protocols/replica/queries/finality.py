@@ -52,6 +52,10 @@ class FinalityQueries:
         epoch = quorum.get_epoch(run) if run.awaits_seal(self._scheduler.state.authority) else None
         return () if epoch is None else self._find_missing(epoch)
 
+    def is_delivery_held(self, run: Run, now: float) -> bool:
+        """Return whether clients must wait with a run's results, because this peer has lost the quorum during it."""
+        return self._scheduler.quorum_loss.holds(run, now)
+
     def _find_missing(self, epoch: Epoch) -> tuple[PeerId, ...]:
         quorum = self._scheduler.quorum
         if self.lacks_history:

@@ -105,6 +105,11 @@ class LoadedRuns:
         runs = (*self._changed.values(), *self._reloaded.values())
         return [run for run in runs if not run.has_ended(self._authority())]
 
+    def get_unsealed(self) -> list[Run]:
+        """Return the runs in memory that are not final yet, which include all unfinished ones that can become so."""
+        runs = (*self._changed.values(), *self._reloaded.values())
+        return [run for run in runs if run.awaits_seal(self._authority())]
+
     def _is_saved(self, run: Run) -> bool:
         """Return whether all events of the run are stored.
 

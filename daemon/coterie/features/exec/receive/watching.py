@@ -20,6 +20,7 @@ from coterie.features.exec.receive.follower import OutputFollower
 from coterie.features.exec.receive.shown_output import ShownOutput
 from coterie.formats.generated_steps import FIRST_LINE, LAST_LINE
 from coterie.formats.log_lines import TIMESTAMP_CHARS
+from coterie.lists.reading import HELD_NOTICE
 from coterie.system.stop_times import DAEMON_STOP_S_MAX
 from coterie_protocols.errors import TryLater, UserError
 
@@ -34,6 +35,8 @@ LINE_INTERVAL_S: Final = 30.0
 """How often progress is printed without a terminal."""
 LOG_END_S_MAX: Final = 30.0
 STOP_POLL_S: Final = 0.25
+SEAL_WAIT_S_MAX: Final = 15.0
+"""A result that stays provisional can be the first sign of a partition. Connections across one close in less time."""
 _WARNING: Final = "##[warning]"
 _NOTICES: Final = ("Waiting for ", "State ", "The state ", "The job has no saved state", "The job starts without")
 """How the lines begin that say where a command's state comes from."""
@@ -49,14 +52,14 @@ class _Attempt(NamedTuple):
 
 def wait_for_run(client: Client, run: str, shown: ShownOutput | None) -> "RunDocument":
     """If standard output is a terminal, any `shown` gets that of one command as it runs."""
-    follower = RunFollower(client, run)
+    follower = RunFollower(client, run, seal_wait_s=SEAL_WAIT_S_MAX)
     display = Display(client, shown)
     version = 0
     try:
         while True:
             version, document = follower.wait_for_change(version, POLL_INTERVAL_S)
             display.update(document)
-            if follower.is_finished(document):
+            if follower.is_finished(document) or is_stopping(document):
                 document = wait_until_stopped(client, document)
                 display.wait_for_log()
                 return document
@@ -80,6 +83,18 @@ def wait_until_stopped(client: Client, run: "RunDocument") -> "RunDocument":
         print_message("waiting for the cancelled run to stop")
     while is_stopping(run) and time.monotonic() < deadline:
         time.sleep(STOP_POLL_S)  # the stream of a run's events can end with the run
+        run = client.run(run["run"])
+    return wait_until_released(client, run)
+
+
+def wait_until_released(client: Client, run: "RunDocument") -> "RunDocument":
+    """Wait while the daemon holds back the run's results. It does so for at most HOLD_S_MAX."""
+    if run.get("finality") == "provisional":
+        run = client.run(run["run"])  # neither the start of a hold nor its end is an event of the run
+    if run.get("is_delivery_held"):
+        print_message(HELD_NOTICE)
+    while run.get("is_delivery_held"):
+        time.sleep(POLL_INTERVAL_S)
         run = client.run(run["run"])
     return run
 
@@ -190,5 +205,9 @@ class Display:
                 print_message(f"cannot show the command's messages: {error.message}")
 
     def wait_for_log(self) -> None:
-        if self._logs:
+        if not self._logs:
+            return
+        self._logs[self._attempt].join(LOG_END_S_MAX)
+        if self._logs[self._attempt].is_alive() and self._client.away_since is not None:
+            self._client.health()  # returns when the daemon has, and the log then continues
             self._logs[self._attempt].join(LOG_END_S_MAX)

@@ -23,7 +23,13 @@ from coterie.features.exec.receive.lists.run_list import RunList
 from coterie.features.exec.receive.lists.writer import ResultPrinter, write_files
 from coterie.features.exec.receive.local_files import LocalFiles
 from coterie.features.exec.receive.outcome import DeliveryOptions, deliver_changes, format_output, report_files
-from coterie.features.exec.receive.watching import Display, wait_until_stopped
+from coterie.features.exec.receive.watching import (
+    SEAL_WAIT_S_MAX,
+    Display,
+    is_stopping,
+    wait_until_released,
+    wait_until_stopped,
+)
 from coterie.features.items.done_record import compute_key
 from coterie.formats.file_archive import escape_name
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, name_list, name_rest
@@ -84,16 +90,18 @@ class ListDelivery:
 
     def follow(self) -> "RunDocument":
         """Deliver results until the run has ended, and return it."""
-        follower = RunFollower(self._client, self._run)
+        follower = RunFollower(self._client, self._run, seal_wait_s=SEAL_WAIT_S_MAX)
         while True:
             self._write_all(self._reader.read(follows=True))
             if self._reader.has_ended:
                 break
+            if self._reader.is_held:
+                wait_until_released(self._client, self._client.run(self._run))
             self._display.update(follower.wait_for_change(0, 0)[1])
         version = 0
         while True:
             version, run = follower.wait_for_change(version, POLL_INTERVAL_S)
-            if follower.is_finished(run):
+            if follower.is_finished(run) or is_stopping(run):
                 self._display.clear()
                 return wait_until_stopped(self._client, run)
             show_status("waiting for the machines to finish")  # one that was lost does so when its lease expires
@@ -202,6 +210,8 @@ class ListDelivery:
         """Ctrl-C must not cut an item's output. A second one does, in case the reader has stopped reading."""
 
         def note_interruption(*_: object) -> None:
+            if self._client.away_since is not None:  # the item may not arrive for minutes
+                raise KeyboardInterrupt
             self._is_interrupted = True
             signal.signal(signal.SIGINT, signal.default_int_handler)
 
