@@ -33,10 +33,13 @@ def has_credentials_name(name: str) -> bool:
     return bool(_USUAL_NAME.fullmatch(last_part) or _USUAL_PLACE.search(name))
 
 
-def has_credentials(path: str) -> bool:
-    """Follow no link. A file that cannot be read cannot be sent either."""
+def has_credentials(path: str, *, is_known_file: bool = False) -> bool:
+    """Follow no link. A file that cannot be read cannot be sent either.
+
+    `is_known_file` says that the caller has already found a regular file there, and no link.
+    """
     try:
-        if not stat.S_ISREG(os.lstat(path).st_mode):
+        if not is_known_file and not stat.S_ISREG(os.lstat(path).st_mode):
             return False
         descriptor = os.open(path, os.O_RDONLY)  # a file object would double the cost
         try:

@@ -22,8 +22,13 @@ class FileLookups:
         return self._identities[name]
 
     def is_link(self, name: str) -> bool:
-        self.identify(name)
+        if name not in self._identities:
+            self.identify(name)
         return name in self._links
+
+    def is_known_file(self, name: str) -> bool:
+        """Return whether an earlier call has found a regular file, and no link."""
+        return self._identities.get(name) is not None and name not in self._links
 
     def _look_up(self, name: str) -> FileIdentity | None:
         path = self._prefix + name

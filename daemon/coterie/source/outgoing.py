@@ -64,6 +64,13 @@ class Outgoing:
     def _unhidden_tracked(self) -> set[str]:
         return {name for name, tracking in self.sources.items() if tracking is Tracking.TRACKED}
 
+    def forget_listing(self) -> None:
+        """Call it after files have been created, replaced or deleted."""
+        for name in ("sources", "_unhidden_tracked"):
+            vars(self).pop(name, None)
+        self.lookups = FileLookups(self.root)
+        self._real_directories.clear()
+
     def is_tracked(self, name: str) -> bool:
         return self.sources.get(name, Tracking.UNTRACKED) is not Tracking.UNTRACKED
 
@@ -142,7 +149,11 @@ class Outgoing:
     def select_credentials(self, untracked: Collection[str]) -> set[str]:
         """Return those of the `untracked` files that have credentials, such as the target of a link `.env.local`."""
         named = set(filter(has_credentials_name, untracked))
-        keys = {name for name in untracked if name in named or has_credentials(f"{self.root}/{name}")}
+        prefix = f"{self.root}/"
+        is_known = self.lookups.is_known_file
+        keys = {
+            name for name in untracked if name in named or has_credentials(prefix + name, is_known_file=is_known(name))
+        }
         return keys | set(map(self.resolve, named)).intersection(untracked)
 
     def resolve(self, name: str) -> str:

@@ -71,20 +71,23 @@ class IgnoreFiles:
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self._patterns: dict[str, Patterns] = {}
+        self._rules: dict[str, list[tuple[str, Patterns]]] = {}
 
     def ignores(self, name: str, *, is_directory: bool) -> bool:
         """The nearest file with a matching pattern decides. The caller must not look into ignored directories."""
-        directory = name
-        while directory:
-            directory = directory.rpartition("/")[0]
-            if directory not in self._patterns:
-                self._patterns[directory] = self._read(self._root / directory / ".gitignore")
-            below = name[len(directory) :].removeprefix("/")
-            verdict = self._patterns[directory].decide(below, is_directory=is_directory)
+        for directory, patterns in self._list_rules(name.rpartition("/")[0]):
+            verdict = patterns.decide(name[len(directory) :].removeprefix("/"), is_directory=is_directory)
             if verdict is not None:
                 return verdict
         return False
+
+    def _list_rules(self, directory: str) -> list[tuple[str, Patterns]]:
+        """Return this directory and its parents with their patterns, nearest first. Those without any are omitted."""
+        if directory not in self._rules:
+            outer = self._list_rules(directory.rpartition("/")[0]) if directory else []
+            own = self._read(self._root / directory / ".gitignore")
+            self._rules[directory] = [(directory, own), *outer] if own else outer
+        return self._rules[directory]
 
     def _read(self, path: Path) -> Patterns:
         """Like Git, pass over a file that cannot be read, and over invalid patterns."""

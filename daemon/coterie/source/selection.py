@@ -35,6 +35,7 @@ class Selection(Outgoing):
         self.omitted = list(omitted)
         self.own_outputs: Collection[FileIdentity] = ()
         """The files that the submitter writes, such as its standard output. They travel only if they are included."""
+        self._prefix = f"{root}/"
         self._from_root = RelativeNames(root)
         self._from_here = RelativeNames(".")
         self.included_directories: list[str] = []
@@ -81,7 +82,7 @@ class Selection(Outgoing):
         return UserError(f"{path} is outside the source tree, {self.root}", "run this in a directory that contains it")
 
     def to_item(self, name: str) -> str:
-        path = self._from_here.relate(f"{self.root}/{name}")
+        path = self._from_here.relate(self._prefix + name)
         return f"./{path}" if path.startswith("-") else path
 
     def match_files(self, option: str, pattern: str, *, may_be_outside: bool = False) -> list[str]:

@@ -103,6 +103,19 @@ def test_a_file_of_secrets_travels_only_if_it_is_named(clone, tmp_path) -> None:
     assert "--secret-file out/.env" in raised.value.hint
 
 
+def test_a_tree_that_forgets_its_listing_sees_new_files_and_links(clone) -> None:
+    clone.write({"plain": "text", ".env": "private"})
+    tree = LocalTree([])
+    assert InputFiles(tree, ["plain", "out/a"]).names == ["plain", "out/a"]
+    assert "new" not in tree.select_source((), ())
+    clone.write({"new": "text"})
+    Path("plain").unlink()
+    Path("plain").symlink_to(".env")
+    tree.forget_listing()
+    assert "new" in tree.select_source((), ())
+    assert tree.withhold_credentials(["plain"], follows_links=True) == []
+
+
 def pack_without(tmp_path: Path, *patterns: str) -> tuple[set[str], set[str]]:
     """Return the files of `--each-file` that are said to stay, and all names in the source tree."""
     tree = LocalTree([])

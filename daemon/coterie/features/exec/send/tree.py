@@ -77,9 +77,8 @@ class LocalTree(Selection):
         return {name for name in self.sources if not (name.endswith(".done") and _is_record(self.root / name))}
 
     def forget_listing(self) -> None:
-        """Call it after files have been created or deleted."""
-        for name in ("sources", "_sources_without_records"):
-            vars(self).pop(name, None)
+        super().forget_listing()
+        vars(self).pop("_sources_without_records", None)
         self._selections.clear()
 
     def select_source(self, added: Collection[str], removed: Collection[str]) -> set[str]:
