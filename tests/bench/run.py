@@ -6,6 +6,7 @@ Requirements:
   split         Downloads NetworkX and pytest-split from PyPI.
   exec          GNU time and the Git history. It compares with GNU parallel, rsync and an interpreter with HyperQueue
                 in HYPERQUEUE_PYTHON, if it finds them.
+  repeat        The Git history, and an interpreter with Snakemake in SNAKEMAKE_PYTHON.
   blobs         Kubo's `ipfs` on PATH.
   organization  `gitea` on PATH.
   traffic, polling, distant
@@ -82,6 +83,7 @@ BENCHES: Final = {
     "state": "saving a job's state, beside restic",
     "maps": "distributed maps, beside Dask and 0.7.0",
     "exec": "commands for each item, beside xargs, GNU parallel, HyperQueue, rsync and 0.7.0",
+    "repeat": "one new file after 100,000 finished ones, beside Snakemake and 0.7.0",
     "crawl": "a million simulated pages, and a real crawl with a failover",
     "repair": "restoring the second copies of runs' files",
     "plan": "planning large workflow files",
@@ -110,6 +112,7 @@ TIMEOUT_FACTORS: Final = {
     "state": 3,
     "maps": 30,
     "exec": 80,
+    "repeat": 20,
     "crawl": 4,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
@@ -118,6 +121,7 @@ _CAN_RUN: Final = {
     "state": bool(shutil.which("restic")),
     "maps": "DASK_PYTHON" in os.environ,
     "exec": "HYPERQUEUE_PYTHON" in os.environ,
+    "repeat": "SNAKEMAKE_PYTHON" in os.environ,
 }
 DEFAULT_BENCHES: Final = [name for name in BENCHES if _CAN_RUN.get(name, True)]
 STOP_TIMEOUT_S: Final = 30.0
