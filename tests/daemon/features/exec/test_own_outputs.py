@@ -33,7 +33,7 @@ def redirect(tmp_path, monkeypatch) -> Iterator[Redirect]:
 
 def parse_options(*arguments: str) -> Options:
     values = exec_command.make_context("exec", [*arguments, "cat"]).params
-    return Options.parse({name: values[name] for name in Options.__slots__})
+    return Options.parse({name: values[name] for name in Options.__slots__ if name in values})
 
 
 def pack(tree: LocalTree) -> set[str]:
