@@ -319,12 +319,13 @@ def test_a_list_with_a_record_reports_the_files_that_it_has_opened(user, options
 
 @pytest.mark.parametrize("options", ["--output out --discard src/", "--branch tried"])
 def test_files_that_a_try_deletes_renames_or_replaces_count_as_opened(user, options) -> None:
+    """The tries fail, because the changed files of a successful one are also opened for a comparison."""
     changed = {"src/deleted", "src/renamed", "src/replaced", "src/gone/deep", "src/moved/deep"}
     for name in changed:
         user.write(name, "")
     shell(user.tree, "git init -q && git add . && git commit -qm first")
-    script = "cd src; rm -r deleted gone; mv renamed new; echo >draft; mv draft replaced; mv moved away"
-    _, stderr = run_list(user, f"--done ../record {options}", script)
+    script = "cd src; rm -r deleted gone; mv renamed new; echo >draft; mv draft replaced; mv moved away; false"
+    _, stderr = run_list(user, f"--done ../record {options}", script, code=1)
     assert fetch_opened(user, stderr) == changed
 
 
