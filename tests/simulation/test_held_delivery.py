@@ -59,6 +59,13 @@ def test_a_cut_changes_delivered_results_only_without_the_hold(tmp_path, monkeyp
     assert (set(world.seen) == set(world.results)) == holds
 
 
+@pytest.mark.parametrize("delay_s", [0.0, 0.37, 0.74, 1.11])
+def test_an_orderly_stop_holds_nothing(tmp_path, delay_s):
+    """Its announcement races with the end of the connection, which can start a hold for an instant."""
+    world = build_world(tmp_path, "m1", [Restart("founder", FAULT_AT_S + delay_s, FOREVER_S)], machines=2)
+    assert measure_hold_s(world) <= 1
+
+
 def test_a_hold_has_a_limit(tmp_path):
     world = build_world(tmp_path, "m1", [Crash("founder", FAULT_AT_S, FOREVER_S)], machines=2)
     assert measure_hold_s(world) == pytest.approx(HOLD_S_MAX, abs=2)
@@ -74,7 +81,6 @@ def test_a_machine_that_does_not_vote_holds_too_until_it_has_caught_up(tmp_path)
     [
         pytest.param("m1", Crash("founder", FAULT_AT_S, FOREVER_S), 3, id="one of three is lost"),
         pytest.param("founder", Crash("m1", FAULT_AT_S, FOREVER_S), 2, id="the tie is won"),
-        pytest.param("m1", Restart("founder", FAULT_AT_S, FOREVER_S), 2, id="the other stops in order"),
         pytest.param("m1", Crash("founder", START_S - 2, FOREVER_S), 2, id="the run starts without a quorum"),
     ],
 )

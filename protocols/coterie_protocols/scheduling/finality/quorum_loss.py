@@ -5,6 +5,7 @@ meanwhile would have to be withdrawn.
 """
 
 from dataclasses import dataclass, field
+from itertools import filterfalse
 from math import inf
 
 from coterie_protocols.clock.ops import RunId
@@ -25,6 +26,8 @@ class QuorumLoss:
     """The voters that were reachable at the last call of `advance`."""
     _quorum_since: float = inf
     """Infinity while no quorum is reachable."""
+    _lost: set[PeerId] = field(default_factory=set[PeerId])
+    """The voters whose disappearance has started the holds."""
     _ends: dict[RunId, float] = field(default_factory=dict[RunId, float])
     """When the hold of each run ends at the latest."""
 
@@ -35,13 +38,21 @@ class QuorumLoss:
         before, self._reachable = self._reachable, tuple(filter(self.quorum.is_reachable, voters))
         if is_quorum(voters, self._reachable):
             self._quorum_since = min(self._quorum_since, now)
-            if self._ends and self._has_caught_up(voters, now):
-                self._ends.clear()
+            if self._lost and self._has_caught_up(voters, now):
+                self._release()
             return
         had_quorum, self._quorum_since = self._quorum_since < inf, inf
-        if had_quorum and any(map(self._has_vanished, before)):
+        if had_quorum:
+            self._lost.update(filterfalse(self.quorum.is_reachable, before))
             # An unstable connection must not extend a hold, so a run keeps the end that it has.
             self._ends = {run.id: self._ends.get(run.id, now + HOLD_S_MAX) for run in state.unsealed}
+        # A voter's last announcement can arrive after its connection has closed, so this is checked again each time.
+        if all(map(self._has_left, self._lost)):
+            self._release()
+
+    def _release(self) -> None:
+        self._lost.clear()
+        self._ends.clear()
 
     def get_end(self, run: RunId) -> float:
         """Return the time at which the hold of a run ends at the latest. It is in the past if there is none."""
@@ -50,10 +61,10 @@ class QuorumLoss:
     def holds(self, run: Run, now: float) -> bool:
         return now < self.get_end(run.id) and run.awaits_seal(self.quorum.state.authority)
 
-    def _has_vanished(self, voter: PeerId) -> bool:
+    def _has_left(self, voter: PeerId) -> bool:
         """A voter that has announced its stop does not continue any run elsewhere."""
         announcement = self.quorum.presence.get_status(voter).announcement
-        return not self.quorum.is_reachable(voter) and not (announcement is not None and announcement.leaving)
+        return announcement is not None and announcement.leaving
 
     def _has_caught_up(self, voters: tuple[PeerId, ...], now: float) -> bool:
         """The first announcements after a partition can be old ones that were delayed, so heads count only later."""
