@@ -349,7 +349,6 @@ def test_what_a_server_opens_counts(user, options) -> None:
 def test_named_inputs_are_not_watched(user) -> None:
     user.write("src/input", "")
     shell(user.tree, "git init -q && git add . && git commit -qm first")
-    user.write(INPUTS_FILE, "src/input\0")
     _, stderr = run_list(user, "--done ../record --each-file src/input", f"cat src/*; [ ! -e {INPUTS_FILE} ]")
     assert fetch_opened(user, stderr) == {"src/note"}
 

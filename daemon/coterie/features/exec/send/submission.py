@@ -13,6 +13,7 @@ from coterie.cli.workflow.git_facts import read_git_facts
 from coterie.cli.workflow.job_options import read_environment
 from coterie.client.calls.client import Client
 from coterie.features.exec.invocation import (
+    INPUTS_FILE,
     REQUIREMENTS_FILE,
     SEED_ARTIFACT,
     Invocation,
@@ -361,6 +362,11 @@ class Submission:
         if self._branch_files is not None:
             self._branch_files.report()
         self._send_attributes()
+        if in_tree and self._done is not None and self.subset.recipe is not None:
+            unwatched = b"".join(
+                os.fsencode(name) + b"\0" for name in sorted(in_tree.difference(self.subset.recipe.named))
+            )
+            append_to_source(self._uploads.source, [(INPUTS_FILE, unwatched)])
         if self._requirements is not None:
             append_to_source(self._uploads.source, [(REQUIREMENTS_FILE, "\n".join(self._requirements).encode())])
         if self._has_repository:
