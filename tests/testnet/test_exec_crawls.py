@@ -72,7 +72,7 @@ def test_no_item_is_missing_after_kills_during_its_delivery(user) -> None:
     assert user.read("--done", "list.done", run)[0] == b""
 
 
-def test_a_closed_pipe_records_nothing_and_an_emptied_file_gets_a_warning(user) -> None:
+def test_a_closed_pipe_records_nothing_and_another_file_gets_only_new_output(user) -> None:
     user.write("list", "a\nb\n")
     user.write("show.sh", 'echo "$1"')
     command = ("--each", "list", "--done", "list.done", "sh", "show.sh")
@@ -82,16 +82,10 @@ def test_a_closed_pipe_records_nothing_and_an_emptied_file_gets_a_warning(user) 
         finish(user.start(*command, stdout=pipe), 141)
     assert user.run(*command)[0] == b"a\nb\n"
     user.write("list", "a\nb\nc\n")
-    user.write("show.sh", 'echo "new $1"')
     with (user.home / "output").open("wb") as output:
         messages = finish(user.start(*command, stdout=output), 0)[1]
-    assert (user.home / "output").read_text() == "new c\n"
-    assert "instead of >" in messages
-    assert "has changed" in messages
-    with (user.home / "output").open("wb") as output:
-        messages = finish(user.start(*command, stdout=output), 0)[1]
-    assert "instead of >" in messages
-    assert "has changed" not in messages
+    assert (user.home / "output").read_text() == "c\n"
+    assert "gets only the items that list.done lacks" in messages
     assert "would overwrite the record" in user.run("--failed", "list.done", *command, code=2)[1]
 
 
@@ -102,7 +96,7 @@ def test_a_command_cancels_the_run_that_a_killed_one_has_left(user) -> None:
         assert process.stdout.readline() == b"a\n"
         process.kill()
     left = user.daemon.client.runs(1)["runs"][0]["run"]
-    assert f"cancelled run {left[:12]}" in user.run(*command)[1]
+    assert f"cancelled run {left[:12]}" in user.run("--stale", "keep", *command)[1]
     assert user.daemon.client.run(left)["status"] == "cancelled"
 
 
@@ -146,9 +140,9 @@ def test_an_endless_crawl_stops_and_continues(user) -> None:
     assert (user.tree / "rest").read_text() == "5\n"
     assert "add --done " in user.run("--resume", find_run(messages), code=2)[1]
     assert user.run("--resume", find_run(messages), "--done", "site.done", code=1)[0] == b"5\n6\n7\n8\n"
-    assert user.run(*options, "--done", "site.done", "--env", "LAST=10", *COUNT)[0] == b"1\n9\n10\n"
+    assert user.run(*options, "--done", "site.done", "--env", "LAST=10", "--stale", "keep", *COUNT)[0] == b"1\n9\n10\n"
     lines = map(json.loads, (user.tree / "site.done").read_text().splitlines())
-    assert [line["number"] for line in lines if "number" in line] == list(range(2, 11))
+    assert {line["item"]: line["number"] for line in lines if "number" in line} == {str(n): n for n in range(2, 11)}
 
 
 def test_a_failure_names_its_commonest_error_and_never_ends_the_retries(user) -> None:
@@ -178,7 +172,7 @@ def test_a_schedule_keeps_what_a_cancelled_run_has_committed(user) -> None:
         assert reader.stdout.readline() == b"a\n"
         reader.kill()
     user.daemon.client.cancel(user.daemon.client.get("/v1/exec", name="kept")["run"], "")
-    user.run(*options, "sh", "-c", script, "sh")
+    user.run(*options, "--stale", "keep", "sh", "-c", script, "sh")
     for expected in (b"b\n", b""):
         trigger(user, "kept")
         assert user.read("--follow", "kept")[0] == expected
