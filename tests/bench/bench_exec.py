@@ -1,4 +1,4 @@
-"""Benchmark of `coterie exec` beside xargs, GNU parallel, HyperQueue, rsync and release 0.7.0.
+"""Benchmark of `coterie exec` beside xargs, GNU parallel, HyperQueue, rsync over SSH and release 0.7.0.
 
 Each case gets new daemons of each release (`exec_machines.py`). The other programs get the same two cores, share a file
 system and have no sandbox. HYPERQUEUE_PYTHON is an interpreter that has the package `hyperqueue`. CPU time is that of
@@ -30,6 +30,7 @@ if __name__ == "__main__":
 from bench.exec_machines import Cost, Machines, measure_cost, run_command, start_machines
 from bench.figures import Effort, Figure, main
 from bench.installations import ROOT, SOURCE_DIRS, Installation, install_versions
+from bench.rsync_over_ssh import DROP_FIRST_BYTE, can_run_rsync_over_ssh, serve_round_trips
 from coterie.actions.runner.spare_preparer import IDLE_S
 from support.real_daemon import make_isolated_env
 
@@ -239,24 +240,27 @@ def _exec_after(pause_s: float, machines: Machines, arguments: Iterable[str]) ->
 
 
 def measure_transfer(bench: Bench) -> Iterator[Figure]:
-    """rsync copies between local directories, without the encryption that the daemons use."""
+    """The CPU time of the whole machine includes sshd's sessions, which are not children of the client."""
     count, inputs, outputs = bench.count(200), bench.tree / "in", bench.tree / "out"
     inputs.mkdir()
 
-    def copy_new_files(copy: Callable[[], Cost]) -> float:
+    def send_new_files(round_trip: Callable[[], Cost]) -> float:
         for number in range(count):  # no machine may have them from an earlier round
             (inputs / f"{number:03}").write_bytes(os.urandom(5_000_000))
-        cpu_s = copy().cpu_s
-        assert len(list(outputs.glob("[0-9]*"))) == count
+        cpu_s = round_trip().cpu_s
+        for path in inputs.iterdir():
+            is_exact = (outputs / path.name).read_bytes() == path.read_bytes()[1:]
+            assert is_exact, f"the result for {path} is wrong"
         shutil.rmtree(outputs)
         return cpu_s
 
-    arguments = ("--each-file", "in/*", "--output", "out", "cp", "{}", "out/{/}")
-    times_s = bench.measure_releases(lambda machines: copy_new_files(partial(machines.exec, *arguments)))
-    script = "rsync -a in/ ../far/; cp -r ../far ../made; rsync -a ../made/ out/; rm -r ../far ../made"
-    rsync_s = bench.measure_peer("rsync", lambda: copy_new_files(partial(bench.run, "sh", "-ec", script)))
-    what = f"{count} files of 5 MB, out and back: CPU"
-    yield from compare(what, times_s, "rsync", rsync_s, None)
+    arguments = ("--each-file", "in/*", "--output", "out", "sh", "-c", f"mkdir -p out; {DROP_FIRST_BYTE}", "sh")
+    times_s = bench.measure_releases(lambda machines: send_new_files(partial(machines.exec, *arguments)))
+    rsync_s = None
+    if can_run_rsync_over_ssh():
+        with serve_round_trips() as script:
+            rsync_s = bench.repeat(lambda: send_new_files(partial(bench.run, "sh", "-ec", script)))
+    yield from compare(f"{count} files of 5 MB, out and back: CPU", times_s, "rsync over SSH", rsync_s, 0.9)
 
 
 def measure_program(bench: Bench) -> Iterator[Figure]:

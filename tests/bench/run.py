@@ -4,8 +4,8 @@ Prints each figure with its goal, verdict and floor. Exits with 1 if a goal was 
 
 Requirements:
   split         Downloads NetworkX and pytest-split from PyPI.
-  exec          GNU time and the Git history. It compares with GNU parallel, rsync and an interpreter with HyperQueue
-                in HYPERQUEUE_PYTHON, if it finds them.
+  exec          GNU time and the Git history. It compares with GNU parallel and an interpreter with HyperQueue in
+                HYPERQUEUE_PYTHON, if it finds them. The comparison with rsync needs `sshd` on PATH, and root.
   repeat        The Git history, and an interpreter with Snakemake in SNAKEMAKE_PYTHON.
   blobs         Kubo's `ipfs` on PATH.
   organization  `gitea` on PATH.
