@@ -6,6 +6,7 @@ import struct
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, cast
 
@@ -94,6 +95,28 @@ def test_truncated_frame_is_never_returned(frames: list[bytes], lost: int) -> No
 def test_reader_raises_only_expected_errors(data: bytes) -> None:
     frames, _ = trio.run(read_all_frames, [data], 64)
     assert all(len(frame) <= 64 for frame in frames)
+
+
+@given(
+    frames=st.lists(st.lists(st.sampled_from(b"\0\1"), max_size=6).map(bytes)),
+    garbage=st.binary(max_size=12),
+    cuts=st.lists(st.integers(0, 200)),
+)
+def test_taking_frames_together_equals_reading_each(frames: list[bytes], garbage: bytes, cuts: list[int]) -> None:
+    async def read(*, together: bool) -> list[object]:
+        """Return the bytes after each prefix, the other frames, and the type of the final error."""
+        chunks = split_at(b"".join(map(encode_frame, frames)) + garbage, cuts)
+        reader, found = FrameReader(cast("INetStream", FakeStream(chunks)), 5, timeout_s=5.0), list[object]()
+        try:
+            while (frame := await reader.read_frame()) is not None:
+                found += frame[1:] if frame.startswith(b"\0") else [frame]
+                if together:
+                    found += reader.take_frames(b"\0")
+        except (StreamBroken, BadMessage) as error:
+            found.append(type(error))
+        return found
+
+    assert trio.run(partial(read, together=True)) == trio.run(partial(read, together=False))
 
 
 def generate_bytes(rng: random.Random, length_max: int = 300) -> bytes:

@@ -30,14 +30,16 @@ class SlowStream:
     frame_waiters: trio.lowlevel.ParkingLot = field(default_factory=trio.lowlevel.ParkingLot)
 
     def __post_init__(self) -> None:
-        transport = SimpleNamespace(wait_for_frame=self.frame_waiters.park)
+        transport = SimpleNamespace(wait_for_frame=self.frame_waiters.park, write_some=self.write_some)
         self.muxed_stream.conn = SimpleNamespace(coterie_transport=transport)
 
-    async def write(self, data: bytes) -> None:
-        assert len(data) <= self.muxed_stream.send_window, "py-libp2p waits at most five seconds for the window"
+    async def write_some(self, muxed: SimpleNamespace, unsent: memoryview) -> int:
+        assert muxed.send_window > 0, "the writer would spin"
+        data = unsent[: min(CHUNK_BYTES, muxed.send_window)]
         self.muxed_stream.send_window -= len(data)
         await trio.sleep(self.chunk_s * len(data) / CHUNK_BYTES)
         self.sent += data
+        return len(data)
 
     async def read(self, _: int) -> bytes:
         await trio.sleep(self.chunk_s)

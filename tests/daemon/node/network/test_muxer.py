@@ -23,7 +23,7 @@ from coterie.node.network.messaging.frames import FRAMES_PROTOCOL
 from coterie.node.network.messaging.framing import StreamBroken, encode_frame, open_stream, write
 from coterie.node.network.transport import muxer
 from coterie.node.network.transport.connection import get_transport
-from coterie.node.network.transport.muxer import READ_AHEAD_BYTES, YamuxConnection, _ReadAhead
+from coterie.node.network.transport.muxer import YamuxConnection
 from coterie_protocols.stimuli import PeerConnected
 
 if TYPE_CHECKING:
@@ -164,20 +164,3 @@ async def test_abort_does_not_wait_for_a_blocked_write(nested: NestedConnections
 async def _expect_write_failure(stream: "INetStream") -> None:
     with pytest.raises(StreamBroken):
         await write(stream, bytes(100_000), DEADLINE_S)
-
-
-async def test_only_a_members_socket_is_read_ahead() -> None:
-    unread, sizes, is_member = bytearray(b"0123456789"), [], False
-
-    async def read(size: int) -> bytes:
-        sizes.append(size)
-        data, unread[:size] = bytes(unread[:size]), b""
-        return data
-
-    reader = _ReadAhead(read, lambda: is_member)
-    assert await reader.read(2) == b"01"
-    is_member = True
-    assert [await reader.read(size) for size in (3, 0, 2)] == [b"234", b"", b"56"]
-    is_member = False  # what has been read ahead still belongs to the stream
-    assert [await reader.read(5), await reader.read(5)] == [b"789", b""]
-    assert sizes == [2, READ_AHEAD_BYTES, 5]

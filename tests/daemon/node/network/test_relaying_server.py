@@ -24,7 +24,8 @@ class FakeStream:
     def __init__(self, *chunks: bytes) -> None:
         self.chunks = list(chunks)
         self.bytes_written = 0
-        self.muxed_stream = SimpleNamespace(send_window=1_000_000, closed=False)
+        connection = SimpleNamespace(coterie_transport=self)
+        self.muxed_stream = SimpleNamespace(send_window=1_000_000, closed=False, conn=connection)
 
     async def read(self, _: int) -> bytes:
         await trio.lowlevel.checkpoint()
@@ -32,9 +33,13 @@ class FakeStream:
             await trio.sleep_forever()
         return self.chunks.pop(0)
 
-    async def write(self, data: bytes) -> None:
+    async def write(self, data: bytes | memoryview) -> None:
         await trio.lowlevel.checkpoint()
         self.bytes_written += len(data)
+
+    async def write_some(self, _: object, data: memoryview) -> int:
+        await self.write(data)
+        return len(data)
 
 
 @pytest.mark.parametrize(("pieces", "passed", "ends_s"), [(9, 90_000, 120.0), (12, 100_000, 0.0)])

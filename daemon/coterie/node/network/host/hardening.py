@@ -48,6 +48,7 @@ from coterie.node.network.messaging.multistream import LazyMultiselectClient
 from coterie.node.network.report import LiveCounters
 from coterie.node.network.settings import NetworkSettings
 from coterie.node.network.transport.admission import HostAdmission
+from coterie.node.network.transport.allocator import retain_transfer_buffers
 from coterie.node.network.transport.connection import attach_transport, enable_tcp_keepalive, patch_remote_addresses
 from coterie.node.network.transport.listener import ConnectionHandler, TcpListener, wrap_plain_tcp
 from coterie.node.network.transport.muxer import YamuxConnection, patch_flow_control
@@ -106,6 +107,7 @@ def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFa
     silence_library_logs()
     patch_flow_control()
     patch_remote_addresses()
+    retain_transfer_buffers()
     pair = create_new_key_pair(key.seed)
     host = cast(
         BasicHost,

@@ -21,11 +21,13 @@ import trio
 from coterie.node.network.connections.links import Link, Route
 from coterie.node.network.connections.table import ConnectionTable
 from coterie.node.network.messaging.framing import (
+    LENGTH_BYTES,
     FrameReader,
     StreamBroken,
     StreamTimeout,
     close_stream,
     encode_frame,
+    get_send_window,
     open_stream,
     reset_stream,
     write,
@@ -44,8 +46,9 @@ FETCH_PROTOCOL: Final = "/coterie/fetch/1"
 CHUNK, END, ERROR = b"\0", b"\1", b"\2"
 ERROR_BYTES_MAX: Final = 1024
 BATCH_BYTES: Final = 256 * 1024
-"""How much is written or read at once. Each write and read takes several event loop iterations, whatever its size."""
+"""How much is queued at once. Each write and read takes several event loop iterations, whatever its size."""
 BATCHES_QUEUED_MAX: Final = 2
+READ_BYTES: Final = 1024 * 1024
 LINK_WAIT_S_MAX: Final = 30.0
 LINK_POLL_S: Final = 0.1
 LINGER_S: Final = 60.0
@@ -70,6 +73,7 @@ class _Pacer:
         self._bucket = LeakyBucket(rate, BATCH_BYTES) if rate else None
         self.batch_bytes = settings.chunk_bytes_max if rate else BATCH_BYTES
         """Paced batches are small, so that no response waits for its turn until the other side times out."""
+        self.read_bytes = settings.chunk_bytes_max if rate else READ_BYTES
 
     async def wait(self, size: int) -> None:
         if self._bucket is not None:
@@ -190,7 +194,7 @@ class FetchProtocol:
             try:
                 async with self._serve(link.peer, request) as chunks:
                     async for data in chunks:
-                        chunk = data[: response_bytes_max - sent_bytes]
+                        chunk = memoryview(data)[: response_bytes_max - sent_bytes]
                         for start in range(0, len(chunk), self._uploads.batch_bytes):
                             batch = _encode_chunks(chunk[start : start + self._uploads.batch_bytes], size)
                             await self._uploads.wait(len(batch))
@@ -212,13 +216,29 @@ class FetchProtocol:
                         record = await receive.receive()
                     except trio.EndOfChannel:
                         return
-                await write(stream, record, self._settings.write_timeout_s)
-                self._counters.fetch_bytes_out += len(record)
+                data = _append_queued(record, receive, get_send_window(stream))
+                await write(stream, data, self._settings.write_timeout_s)
+                self._counters.fetch_bytes_out += len(data)
 
 
-def _encode_chunks(data: bytes, chunk_bytes_max: int) -> bytes:
-    starts = range(0, len(data), chunk_bytes_max)
-    return b"".join(encode_record(CHUNK, data[start : start + chunk_bytes_max]) for start in starts)
+def _append_queued(first: bytes, queued: "trio.MemoryReceiveChannel[bytes]", window_bytes: int) -> bytes:
+    """Return `first` and the queued batches that fit in the window.
+
+    On a slow link the rest stays queued, so that the handler, which reports the progress, advances in small steps.
+    """
+    batches = [first]
+    while sum(map(len, batches)) + BATCH_BYTES <= window_bytes and queued.statistics().current_buffer_used:
+        batches.append(queued.receive_nowait())
+    return b"".join(batches)
+
+
+def _encode_chunks(data: memoryview, chunk_bytes_max: int) -> bytes:
+    """Encode consecutive frames as `encode_record` does, but copy the data only once."""
+    parts = list[bytes | memoryview]()
+    for start in range(0, len(data), chunk_bytes_max):
+        chunk = data[start : start + chunk_bytes_max]
+        parts += (len(CHUNK) + len(chunk)).to_bytes(LENGTH_BYTES, "big"), CHUNK, chunk
+    return b"".join(parts)
 
 
 def _encode_error(reason: str) -> bytes:
@@ -232,7 +252,7 @@ class _FetchResponse(AsyncIterator[bytes]):
         self, settings: NetworkSettings, counters: LiveCounters, pacer: _Pacer, link: Link, stream: "INetStream"
     ) -> None:
         self._idle_timeout_s = settings.fetch_idle_timeout_s
-        self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s, pacer.batch_bytes)
+        self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s, pacer.read_bytes)
         self._pacer = pacer
         self._counters = counters
         self._link = link
@@ -245,26 +265,29 @@ class _FetchResponse(AsyncIterator[bytes]):
     async def __anext__(self) -> bytes:
         if self.complete:
             raise StopAsyncIteration
-        while True:
-            record = await self._read_record()
-            kind, data = record[:1], record[1:]
-            if kind == CHUNK:
-                parts = [data]
-                while self._reader.has_frame(CHUNK):
-                    parts.append((await self._read_record())[1:])
-                data = b"".join(parts)
-                self._received_bytes += len(data)
-                if data:
-                    await self._pacer.wait(len(data))
-                    return data
-            elif kind == END and data == encode_length(self._received_bytes):
-                self.complete = True
+        while not (data := await self._read_chunks()):
+            if self.complete:
                 raise StopAsyncIteration
-            elif kind == ERROR:
-                self.complete = True
-                raise Unreachable(f"{self._link.peer} rejected the request: {data.decode(errors='replace')}")
-            else:
-                raise Unreachable(f"{self._link.peer} sent an invalid response")
+        self._received_bytes += len(data)
+        await self._pacer.wait(len(data))
+        return data
+
+    async def _read_chunks(self) -> bytes:
+        """Return all chunks that have arrived, or wait for one. A keepalive and the end have no data."""
+        if data := self._reader.take_frames(CHUNK):
+            self._counters.fetch_bytes_in += len(data)
+            return data
+        record = await self._read_record()
+        kind, data = record[:1], record[1:]
+        if kind == CHUNK:
+            return data
+        if kind == END and data == encode_length(self._received_bytes):
+            self.complete = True
+            return b""
+        if kind == ERROR:
+            self.complete = True
+            raise Unreachable(f"{self._link.peer} rejected the request: {data.decode(errors='replace')}")
+        raise Unreachable(f"{self._link.peer} sent an invalid response")
 
     async def _read_record(self) -> bytes:
         try:

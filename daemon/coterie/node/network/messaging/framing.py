@@ -12,8 +12,6 @@ from google.protobuf.message import DecodeError, Message
 from libp2p.network.connection.swarm_connection import SwarmConn
 from libp2p.network.stream.exceptions import StreamEOF
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
-from libp2p.security.noise.io import MAX_PLAINTEXT_LENGTH
-from libp2p.stream_muxer.yamux import yamux
 
 from coterie.node.network.messaging.multistream import LazyMultiselectClient
 from coterie_protocols.errors import BadMessage
@@ -25,11 +23,6 @@ if TYPE_CHECKING:
 
 LENGTH_BYTES: Final = 4
 READ_BYTES: Final = 64 * 1024
-WRITE_BYTES: Final[int] = MAX_PLAINTEXT_LENGTH - yamux.HEADER_SIZE
-"""The payload of a muxer frame that fills one Noise record.
-
-A connection that accepts this much per write timeout is slow but alive.
-"""
 CLOSED_POLL_S: Final = 0.1
 """How often a blocked writer checks whether this side has closed the stream. py-libp2p has no event for that."""
 RESET_TIMEOUT_S: Final = 1.0
@@ -68,12 +61,23 @@ class FrameReader:
         self._read_bytes = read_bytes
         self._buffer = bytearray()
 
-    def has_frame(self, prefix: bytes) -> bool:
-        """Return whether the next frame has been read ahead completely, and starts with `prefix`."""
-        length = int.from_bytes(self._buffer[:LENGTH_BYTES], "big")
-        return len(prefix) <= length <= len(self._buffer) - LENGTH_BYTES and self._buffer.startswith(
-            prefix, LENGTH_BYTES
-        )
+    def take_frames(self, prefix: bytes) -> bytes:
+        """Consume the next frames while they have been read ahead completely and start with `prefix`.
+
+        Return their concatenation, without the prefixes.
+        """
+        bodies, position = list[slice](), 0
+        while self._buffer.startswith(prefix, position + LENGTH_BYTES):
+            start = position + LENGTH_BYTES
+            length = int.from_bytes(self._buffer[position:start], "big")
+            if not len(prefix) <= length <= min(self._frame_bytes_max, len(self._buffer) - start):
+                break
+            position = start + length
+            bodies.append(slice(start + len(prefix), position))
+        with memoryview(self._buffer) as view:
+            data = b"".join(view[body] for body in bodies)
+        del self._buffer[:position]
+        return data
 
     async def read_frame(self, wait_s: float = inf) -> bytes | None:
         """Return the next frame, which must start within `wait_s`, or None at EOF between frames.
@@ -114,31 +118,34 @@ class FrameReader:
 
 async def write(stream: "INetStream", data: bytes, timeout_s: float) -> None:
     """Write all of `data`. Raise StreamBroken on failure, or after `timeout_s` without progress."""
-    sent = 0
+    muxed: Any = cast(Any, stream).muxed_stream
+    unsent = memoryview(data)
     try:
-        while sent < len(data):
+        while unsent:
             with trio.fail_after(timeout_s):
-                chunk = data[sent : sent + await _wait_for_window(stream)]
-                await stream.write(chunk)
-                sent += len(chunk)
+                await _wait_for_window(muxed)
+                sent_bytes = await muxed.conn.coterie_transport.write_some(muxed, unsent)
+            unsent = unsent[sent_bytes:]
     except trio.TooSlowError:
         raise StreamBroken("write timed out: the peer is not reading") from None
     except Exception as error:  # py-libp2p raises many unrelated types.
         raise StreamBroken(str(error)) from error
 
 
-async def _wait_for_window(stream: "INetStream") -> int:
-    """Wait for the send window to open and return the number of bytes to write.
+def get_send_window(stream: "INetStream") -> int:
+    """Return how many more bytes the peer currently allows on the stream."""
+    return int(cast(Any, stream).muxed_stream.send_window)
+
+
+async def _wait_for_window(muxed: Any) -> None:
+    """Wait until the send window of a yamux stream is open, or the stream is closed.
 
     py-libp2p's own wait polls, which limits the throughput, and times out after five seconds, which is too short for a
     slow connection to drain.
     """
-    muxed: Any = cast(Any, stream).muxed_stream
     while muxed.send_window <= 0 and not muxed.closed:
         with trio.move_on_after(CLOSED_POLL_S):
             await muxed.conn.coterie_transport.wait_for_frame()
-    window: int = muxed.send_window
-    return min(WRITE_BYTES, window) if window > 0 else WRITE_BYTES
 
 
 async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) -> "INetStream":

@@ -7,6 +7,7 @@ data.
 """
 
 import socket
+import struct
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -35,6 +36,8 @@ USER_TIMEOUT_MS: Final = 8_000
 """The TCP user timeout. It tolerates a few consecutive lost packets on a slow link."""
 _TCP_MIN_RTT: Final = slice(148, 152)
 """The position of `tcpi_min_rtt` in `struct tcp_info` (linux/tcp.h). It is in microseconds."""
+_TCP_SEND_STATE: Final = struct.Struct("=16x I 4x I 52x I 60x I 80x I")
+"""The fields `snd_mss`, `unacked`, `snd_cwnd`, `notsent_bytes` and `snd_wnd` of that structure."""
 
 READ_BYTES: Final = 64 * 1024
 RENEWAL_FRACTION: Final = 0.35
@@ -118,6 +121,23 @@ def read_tcp_rtt_s_min(muxed: "IMuxedConn") -> float | None:
             info = layer.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_MIN_RTT.stop)
             return int.from_bytes(info[_TCP_MIN_RTT], sys.byteorder) / 1e6 or None
     return None
+
+
+def read_free_send_bytes(muxed: "IMuxedConn") -> int:
+    """Return how much TCP can send now, within its congestion window and the peer's receive window.
+
+    The size of the send buffer is irrelevant: trio sets TCP_NOTSENT_LOWAT. Return 0 for a WebSocket or a circuit.
+    """
+    tcp = next((layer for layer in iter_layers(muxed) if isinstance(layer, TrioTCPStream)), None)
+    if tcp is None or not isinstance(tcp.stream, trio.SocketStream) or tcp.stream.socket.fileno() < 0:
+        return 0
+    info = tcp.stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_SEND_STATE.size)
+    if len(info) < _TCP_SEND_STATE.size:  # before Linux 5.4
+        return 0
+    segment_bytes, unacked_segments, congestion_segments, unsent_bytes, receive_bytes = _TCP_SEND_STATE.unpack(info)
+    window_bytes: int = min(congestion_segments * segment_bytes, receive_bytes)
+    queued_bytes: int = unacked_segments * segment_bytes + unsent_bytes
+    return max(0, window_bytes - queued_bytes)
 
 
 def patch_remote_addresses() -> None:

@@ -1,17 +1,18 @@
-"""Patches for yamux: atomic writes, bounded buffers, batched reads and window updates, pings and immediate abort."""
+"""Patches for yamux: atomic writes, bounded buffers, batched I/O and window updates, pings and immediate abort."""
 
 import struct
-from collections.abc import Awaitable, Callable
-from contextlib import nullcontext, suppress
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextlib import contextmanager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 from libp2p.io.exceptions import ConnectionClosedError, IOException
 from libp2p.io.trio import TrioTCPStream
+from libp2p.security.noise.io import MAX_PLAINTEXT_LENGTH
 from libp2p.stream_muxer.yamux import yamux
 
-from coterie.node.network.messaging.framing import WRITE_BYTES
-from coterie.node.network.transport.connection import iter_layers, read_tcp_rtt_s_min
+from coterie.node.network.transport.connection import iter_layers, read_free_send_bytes, read_tcp_rtt_s_min
+from coterie.node.network.transport.records import NoiseRecords
 from coterie.node.network.transport.throttling import BYTE_S, FRAME_S, ReadThrottle, estimate_frame_cost
 from coterie.node.network.transport.websocket import WebSocket
 from coterie.node.network.transport.window_growth import BASE_WINDOW_BYTES, WindowGrowth
@@ -28,16 +29,23 @@ BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
 NON_MEMBER_BUFFERED_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit on unread bytes across all streams of a non-member's connection."""
 WINDOW_UPDATE_DIVISOR: Final = 4
-READ_AHEAD_BYTES: Final = 256 * 1024
+FRAME_DATA_BYTES: Final[int] = MAX_PLAINTEXT_LENGTH - yamux.HEADER_SIZE
+"""The payload of a frame that fills one Noise record."""
+WRITE_BYTES_MAX: Final = 16 * FRAME_DATA_BYTES
+"""The limit on the data that is encrypted without a break for other tasks. It takes about a millisecond."""
+READ_AHEAD_BYTES: Final = 1024 * 1024
 """The size of a read from a member's socket. Other peers are throttled, so their data stays in the kernel."""
 WRITE_STALL_S: Final = 10.0
-"""How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
+"""How long a write may take before the connection is considered dead. It waits for the space of at most one frame."""
+FRAME_BODY_S_MAX: Final = 60.0
+"""How long the rest of a frame may take to follow its header."""
 CLOSE_TIMEOUT_S: Final = 1.0
 RTT_DELAY_S: Final = 0.5
 """The delay before the first measurement of the round-trip time, which the start of a connection would inflate."""
 RTT_INTERVAL_S: Final = 900.0
 """The interval between measurements. They play no part in detecting failures, and users can request one at any time."""
-_PING: Final = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
+_HEADER: Final = struct.Struct(yamux.YAMUX_HEADER_FORMAT)
+_PING: Final = _HEADER.pack(0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
 _ABORTED: Final = "the connection was aborted"
 _LIBRARY_WRITE: Final = yamux.YamuxStream.write
 
@@ -58,12 +66,21 @@ async def _write_data(stream: Any, data: bytes) -> None:
 
     Acquiring a lock takes an event loop iteration, which costs as much as encrypting a frame.
     """
-    if stream.closed or stream.send_closed or not 0 < len(data) <= min(stream.send_window, WRITE_BYTES):
+    if stream.closed or stream.send_closed or not 0 < len(data) <= min(stream.send_window, FRAME_DATA_BYTES):
         await _LIBRARY_WRITE(stream, data)
         return
     stream.send_window -= len(data)
-    header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_DATA, 0, stream.stream_id, len(data))
-    await stream.conn._write_frame(header + data)
+    await stream.conn._write_frame(_encode_data_header(stream.stream_id, len(data)) + data)
+
+
+def _encode_data_header(stream_id: int, length: int) -> bytes:
+    return _HEADER.pack(0, yamux.TYPE_DATA, 0, stream_id, length)
+
+
+def _encode_data_frames(stream_id: int, data: memoryview) -> Iterator[bytes]:
+    for start in range(0, len(data), FRAME_DATA_BYTES):
+        body = data[start : start + FRAME_DATA_BYTES]
+        yield _encode_data_header(stream_id, len(body)) + body
 
 
 async def _send_batched_window_update(stream: Any, *, bytes_read: int = 0) -> None:
@@ -103,18 +120,17 @@ class YamuxConnection:
         self._write_scope = trio.CancelScope()
         self._aborted = False
         self._read_session: Callable[[int | None], Awaitable[bytes]] = session.read
-        self._read_record: Callable[[], Awaitable[bytes]] = session.conn.read_msg
+        self._records = NoiseRecords(session.conn)
         self._close_session: Callable[[], Awaitable[None]] = session.close
-        patch(session, read=self._read, close=self._close)
+        patch(session, read=self._read_header, close=self._close)
         patch(session.conn, read_msg=self._receive)
         patch(muxed, _write_frame=self._write_frame, stream_buffers=_Buffers(self._check_buffer_limits))
-        patch(muxed, _measure_rtt_loop=self._measure_rtt_periodically)
+        patch(muxed, _measure_rtt_loop=self._measure_rtt_periodically, _read_data_body=self._read_body)
         self._windows = WindowGrowth(muxed.stream_buffers)
         self._recorded_rtt_s = 0.0
         for layer in iter_layers(muxed):
             if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
                 patch(layer, read_lock=nullcontext(), write_lock=nullcontext())
-                patch(layer, read=_ReadAhead(layer.read, lambda: self._is_unthrottled).read)
 
     @property
     def rtt_s(self) -> float:
@@ -182,9 +198,41 @@ class YamuxConnection:
         """Wait until the muxer has handled more input, such as a window update."""
         await self._frame_waiters.park()
 
-    async def _read(self, n: int | None = None) -> bytes:
-        """Read part of a frame. The muxer has handled everything that it read before."""
+    async def _read_header(self, n: int) -> bytes:
+        """Return the header of the next frame that the muxer has to handle. It has handled all earlier frames."""
         self._frame_waiters.unpark_all()
+        session = self._muxed.secured_conn
+        while session.low_watermark == session.high_watermark:  # nothing is left over, so a frame starts the record
+            message = await self._receive()
+            if not self._deliver_data(message):
+                session._fill(message)
+        return await self._read(n)
+
+    def _deliver_data(self, message: bytes) -> bool:
+        """If a member's message is exactly one data frame without flags, pass it to its open stream and return True.
+
+        The muxer would do the same, but it takes a lock for each frame. The stream's reader would then wake up for each
+        frame, instead of once for all that have arrived.
+        """
+        if not self._is_unthrottled or self._aborted or len(message) < _HEADER.size:
+            return False
+        _, kind, flags, stream_id, length = _HEADER.unpack_from(message)
+        if kind != yamux.TYPE_DATA or flags or length != len(message) - _HEADER.size:
+            return False
+        stream = self._muxed.streams.get(stream_id)
+        if stream is None or stream.closed:
+            return False
+        self._muxed.stream_buffers[stream_id].extend(memoryview(message)[_HEADER.size :])
+        patch(stream, recv_window=max(0, stream.recv_window - length))
+        self._muxed.stream_events[stream_id].set()
+        return True
+
+    async def _read_body(self, length: int) -> bytes:
+        with trio.fail_after(FRAME_BODY_S_MAX):
+            return await self._read(length)
+
+    async def _read(self, n: int) -> bytes:
+        """Read exactly `n` bytes of a frame."""
         data = await self._read_session(n)
         if not self._is_unthrottled:
             await self._charge(estimate_frame_cost(data))
@@ -192,7 +240,7 @@ class YamuxConnection:
 
     async def _receive(self) -> bytes:
         """Read an encrypted record, which may contain many frames or part of one."""
-        data = await self._read_record()
+        data = await self._records.read(READ_AHEAD_BYTES if self._is_unthrottled else 0)
         self.last_received_at = trio.current_time()
         self.received_bytes += len(data)
         self._record_rtt()
@@ -217,53 +265,54 @@ class YamuxConnection:
         if wait_s := self._throttle.charge(self._peer, cost_s, trio.current_time()):
             await trio.sleep(wait_s)
 
+    async def write_some(self, stream: yamux.YamuxStream, data: memoryview) -> int:
+        """Write the start of `data` to a stream, within its window, and return the number of bytes written.
+
+        More than one frame is written only if TCP can send them at once. On a slow link, a heartbeat therefore
+        waits for no more than one frame of each other stream before it gets the lock.
+        """
+        async with self._muxed._write_lock:
+            if stream.closed or stream.send_closed:
+                raise ConnectionClosedError("the stream is closed")
+            count = min(len(data), stream.send_window, WRITE_BYTES_MAX)
+            if count > FRAME_DATA_BYTES:
+                count = min(count, max(FRAME_DATA_BYTES, read_free_send_bytes(self._muxed)))
+            frames = list(_encode_data_frames(stream.stream_id, data[:count]))
+            stream.send_window -= count
+            with self._shield_write(sum(map(len, frames))):
+                await self._records.write(frames)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        return count
+
     async def _write_frame(self, data: bytes) -> None:
-        """Write the whole frame, even if the task is cancelled.
+        async with self._muxed._write_lock:
+            if data is _PING:
+                patch(self._muxed, _ping_sent_time=trio.current_time())  # py-libp2p measures the RTT from this.
+            with self._shield_write(len(data)):
+                await self._muxed.secured_conn.write(data)
+        await trio.lowlevel.checkpoint_if_cancelled()
+
+    @contextmanager
+    def _shield_write(self, size: int) -> Generator[None]:
+        """Let a write finish even if the task is cancelled, and abort the connection if it stalls.
 
         Noise numbers its records, so a partly sent record makes the peer close the connection. A timeout on one stream
         would then break all the others.
         """
-        async with self._muxed._write_lock:
-            if self._aborted:
-                raise ConnectionClosedError(_ABORTED)
-            if data is _PING:
-                patch(self._muxed, _ping_sent_time=trio.current_time())  # py-libp2p measures the RTT from this.
-            with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as scope:
-                self._write_scope = scope
-                await self._muxed.secured_conn.write(data)
-                self.sent_bytes += len(data)
-            if scope.cancelled_caught:
-                reason = _ABORTED if self._aborted else "write timed out: the peer is not reading"
-                self.abort()
-                raise ConnectionClosedError(reason)
-        await trio.lowlevel.checkpoint_if_cancelled()
+        if self._aborted:
+            raise ConnectionClosedError(_ABORTED)
+        with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as self._write_scope:
+            yield
+            self.sent_bytes += size
+        if self._write_scope.cancelled_caught:
+            reason = _ABORTED if self._aborted else "write timed out: the peer is not reading"
+            self.abort()
+            raise ConnectionClosedError(reason)
 
     async def _close(self) -> None:
         """Close with a timeout. Closing a circuit writes to the relay's connection, which may also be stalled."""
         with trio.CancelScope(deadline=trio.current_time() + CLOSE_TIMEOUT_S, shield=True):
             await self._close_session()
-
-
-class _ReadAhead:
-    """Reads several records with one `recv`. Otherwise each record and its length take one each."""
-
-    def __init__(self, read: Callable[[int | None], Awaitable[bytes]], is_enabled: Callable[[], bool]) -> None:
-        self._read = read
-        self._is_enabled = is_enabled
-        self._data = b""
-        self._position = 0
-
-    async def read(self, n: int | None = None) -> bytes:
-        """Return up to `n` bytes, or no bytes at EOF."""
-        if self._position == len(self._data):
-            if not n or not self._is_enabled():
-                return await self._read(n)
-            self._data, self._position = await self._read(READ_AHEAD_BYTES), 0
-        data = self._data[self._position : None if n is None else self._position + n]
-        self._position += len(data)
-        if self._position == len(self._data):
-            self._data, self._position = b"", 0  # an idle connection holds no memory
-        return data
 
 
 BufferCheck = Callable[[int, int], bool]

@@ -37,8 +37,6 @@ NEIGHBORS_MAX: Final = 256
 HANDSHAKE_BYTES_MAX: Final = 16 * 1024
 """The byte limit during the handshake: about ten times what the handshake and negotiations need."""
 READ_AHEAD_BYTES: Final = 16 * 1024
-BULK_READ_AHEAD_BYTES: Final = 256 * 1024
-"""How much is read ahead when a large record is due, because more of them are likely to follow."""
 MULTISTREAM_PREAMBLE: Final = b"\x13/multistream/1.0.0\n"
 """The first bytes that every peer sends."""
 
@@ -111,7 +109,7 @@ class HandshakeLimit:
         self._raw = raw
         self._expected = expected
         self._remaining_bytes: float = HANDSHAKE_BYTES_MAX
-        self._buffer = memoryview(b"")
+        self._buffer = b""
         self._at_eof = False
         patch(raw, read=self._read)
 
@@ -123,13 +121,13 @@ class HandshakeLimit:
         if not self._remaining_bytes:
             raise ConnectionClosedError("the handshake exceeds the size limit")
         if not self._buffer and not self._at_eof:
-            size = BULK_READ_AHEAD_BYTES if n and n > READ_AHEAD_BYTES else READ_AHEAD_BYTES
-            self._buffer = memoryview(await type(self._raw).read(self._raw, int(min(size, self._remaining_bytes))))
+            size = max(n or 0, READ_AHEAD_BYTES)
+            self._buffer = await type(self._raw).read(self._raw, int(min(size, self._remaining_bytes)))
             if not self._buffer:
                 self._at_eof = True
                 await trio.lowlevel.checkpoint()  # Aborting the connection also cancels its reader.
         count = int(min(len(self._buffer) if n is None else n, self._remaining_bytes, len(self._buffer)))
-        data, self._buffer = bytes(self._buffer[:count]), self._buffer[count:]
+        data, self._buffer = self._buffer[:count], self._buffer[count:]
         self._remaining_bytes -= len(data)
         if self._expected:
             self._expected = match_preamble(
