@@ -135,6 +135,10 @@ class StoredChunk(NamedTuple):
 class SourceChunks(Protocol):
     """The content-defined chunks of the stored source trees. Successive commits share most of their chunks."""
 
+    def is_tree(self, head: bytes) -> bool:
+        """Return whether a blob that starts with `head` is a source tree. No other blob has a chunk list."""
+        ...
+
     async def list_chunks(self, cid: Cid) -> bytes | None:
         """Return the encoded chunk list of a stored source tree, or None for any other blob."""
         ...

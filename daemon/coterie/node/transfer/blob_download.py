@@ -161,12 +161,15 @@ class BlobDownload:
         if self._source_chunks is not None:
             is_first_request = not self.position
             if is_first_request:
-                head = BlobRequest(self.cid, 0, HEAD_BYTES, is_unverified=True)
-                async with self._network.fetch(peer, encode_request(head)) as chunks:
+                request, head = BlobRequest(self.cid, 0, HEAD_BYTES, is_unverified=True), bytearray()
+                async with self._network.fetch(peer, encode_request(request)) as chunks:
                     async for chunk in chunks:
+                        head += chunk[: HEAD_BYTES - len(head)]
                         yield self._count(peer, chunk)
                 if self.position != HEAD_BYTES:  # the blob is small, or an older peer has ignored the length
                     return
+                if not self._source_chunks.is_tree(bytes(head)):
+                    self._plans[peer] = ()
             if peer not in self._plans:
                 self._plans[peer] = await self._plan(peer, self._source_chunks)
             self._segments = self._plans[peer]
@@ -239,6 +242,8 @@ class ActiveFetch:
     """The state of a blob that this machine is fetching."""
 
     done: trio.Event = field(default_factory=trio.Event)
+    is_stored: bool = False
+    """Whether the fetch has succeeded, which implies that the blob was verified."""
     download: BlobDownload | None = None
     upstream_missing_bytes: int | None = None
     """While this machine waits for a nearby member, what that member still lacks."""

@@ -275,15 +275,18 @@ class BlobFetcher:
             if in_progress is None:
                 return await self._fetch_from_any(cid, sources, member, size_bytes)
             await in_progress.done.wait()
+            if in_progress.is_stored and self._blobs.touch(cid):  # it was hashed as it arrived
+                break
         return True
 
     async def _fetch_from_any(
         self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None, size_bytes: int
     ) -> bool:
-        self._fetching[cid] = ActiveFetch()
+        fetch = self._fetching[cid] = ActiveFetch()
         try:
             if (content := self._announced_plans.peek(cid)) is not None:
                 await self._store(cid, _yield_once(content), 0, member)
+                fetch.is_stored = True
                 return True
             connected = self._network.connected()
             members = sorted(self._members(), key=self._speeds.estimate, reverse=True)
@@ -293,7 +296,9 @@ class BlobFetcher:
                 connected_peers = list(dict.fromkeys((*nearer, *connected_peers)))
             # In a large coterie, an online peer may need to be dialed first.
             unconnected_sources = [peer for peer in sources if peer not in connected]
-            return await self._fetch_from_peers(cid, (*connected_peers, *unconnected_sources), member, size_bytes)
+            peers = (*connected_peers, *unconnected_sources)
+            fetch.is_stored = await self._fetch_from_peers(cid, peers, member, size_bytes)
+            return fetch.is_stored
         finally:
             self._fetching.pop(cid).done.set()
 

@@ -229,6 +229,28 @@ async def test_a_transfer_is_hashed_only_by_its_receiver(harness: Harness, monke
     assert verified == []
 
 
+async def test_callers_that_share_a_transfer_do_not_hash_it_again(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cid, verify, verified = harness.publish(FILES["pack"]), harness.blobs.verify_sync, list[bool]()
+
+    def record_verification(cid: Cid) -> bool:
+        verified.append(verify(cid))
+        return verified[-1]
+
+    monkeypatch.setattr(harness.blobs, "verify_sync", record_verification)
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(harness.fetcher.require, (cid,), (FIRST,))
+    assert harness.blobs.has(cid)
+    assert True not in verified
+
+
+async def test_chunk_list_is_requested_only_for_a_source_tree(harness: Harness) -> None:
+    await harness.fetch(FILES["pack"])
+    assert harness.network.fetches == [FIRST, FIRST]  # the head and the rest
+
+
 @pytest.mark.parametrize("data", [b"small", FILES["pack"], OLD], ids=["small", "large", "source tree"])
 async def test_a_sender_deletes_its_damaged_copy(harness: Harness, data: bytes) -> None:
     cid = harness.publish(data)

@@ -41,6 +41,10 @@ class StoredSourceChunks:
         """Also has the lists that peers sent. These may be wrong, so they are never passed on."""
         self._computing = trio.Lock()
 
+    def is_tree(self, head: bytes) -> bool:
+        """Return whether a blob that starts with `head` is a source tree."""
+        return is_source_tree(head)
+
     async def list_chunks(self, cid: Cid) -> bytes | None:
         """Return the encoded chunk list of a large stored source tree, or None for any other blob."""
         if not await trio.to_thread.run_sync(self._is_large_tree, cid):
