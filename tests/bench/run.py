@@ -112,7 +112,7 @@ TIMEOUT_FACTORS: Final = {
     "state": 3,
     "maps": 30,
     "exec": 80,
-    "repeat": 20,
+    "repeat": 40,
     "crawl": 4,
 }
 """The benchmarks that need longer, because they run test suites, write gigabytes or need a steady state."""
