@@ -323,6 +323,66 @@ def test_a_stale_crawl_runs_its_added_items_again(user) -> None:
     assert redirect(user, "w", "--env", "TAG=2", *command)[0] == "seed2\npage2\n"
 
 
+@pytest.mark.parametrize("is_forced", [True, False])
+def test_a_result_whose_file_another_item_has_written_is_stale(user, is_forced) -> None:
+    command = ("--each", "list", "--done", "list.done", "--output", "out", "sh", "-c", "echo $0 >out/file")
+    user.write("list", "a\n")
+    user.run(*command)
+    user.write("list", "b\n")
+    if not is_forced:
+        (user.tree / "out/file").unlink()
+    user.run(*["--force"] * is_forced, *command)
+    user.write("list", "a\n")
+    assert "other items have replaced their files" in user.run(*command, code=2)[1]
+
+
+def test_a_file_is_rebuilt_after_what_others_have_written_to_it(user) -> None:
+    for header in (b"short\n", b"a header that is longer than the whole file was\n", b""):
+        with (user.tree / "rows").open("wb", buffering=0) as file:
+            file.write(header)
+            for _ in range(2):
+                finish(user.start("--each", "list", "--done", "list.done", "echo", stdout=file), 0)
+        assert (user.tree / "rows").read_bytes() == header + b"a\nb\n"
+
+
+def test_an_input_that_the_script_names_counts_for_all_items(user) -> None:
+    user.write("scale.sh", 'cat in/a "$1"')
+    shell(user.tree, "git init -q && git add -A")
+    scale(user)
+    user.write("in/b", "3")
+    assert scale(user)[0] == ["13"]
+    user.write("in/a", "4")
+    assert "1 result is stale, because in/a has changed" in scale(user, code=2)[1]
+
+
+def test_chunks_of_standard_input_are_done_once(user) -> None:
+    for expected in (b"a\nb\n", b""):
+        with (user.tree / "list").open() as stdin:
+            assert finish(user.start("--each-chunk", "-", "--done", "a.done", "cat", stdin=stdin), 0)[0] == expected
+
+
+def test_an_item_is_printed_only_once_its_files_are_written(user) -> None:
+    scale(user)
+    user.write("out/a", "mine")
+    user.write("in/a", "5")
+    printed, messages = scale(user, code=1)
+    assert not printed
+    assert "repeat this command with --force" in messages
+    assert [scale(user, "--force")[0], scale(user)[0]] == [["in/a"], []]
+
+
+def test_a_detached_run_is_taken_once_it_has_ended(user) -> None:
+    command = ("--each", "list", "--done", "list.done", "sh", "-c", 'echo "$0"; [ "$0" = a ] || sleep 600')
+    run = user.detach(*command)
+    assert "is still going" in user.run(*command, code=2)[1]
+    until(lambda: user.daemon.client.run(run)["maps"][0]["done"], bool, WAIT_S_MAX)
+    user.daemon.client.cancel(run, "")
+    user.write("list", "a\n")
+    stdout, messages = user.run(*command)
+    assert stdout == b"a\n"
+    assert "nothing was started" in messages
+
+
 def test_results_in_a_record_of_the_last_release_are_current(user) -> None:
     digest = subprocess.check_output(["sha256sum", user.tree / "in/a"], text=True).split()[0]
     key = compute_file_key("in/a", "in/a", digest).hex()

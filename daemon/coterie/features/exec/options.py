@@ -173,7 +173,7 @@ class Options:
         if self.chunk_size and not self.each_chunk:
             raise UserError("--chunk-size applies to --each-chunk", "add that, or omit it")
         if self.each_chunk and self.cron is not None:
-            raise UserError("--each-chunk cannot be scheduled", "divide the file with `split`, and use --each-file")
+            raise UserError("--each-chunk cannot be scheduled", "run the command from your own crontab")
         if self.each_file and self.done and self.cron is not None:
             raise UserError(
                 "a schedule has only today's files, so with --each-file and --done, later runs would have no items",

@@ -109,9 +109,8 @@ class Session:
         if options.cron:
             return self._register(str(options.name), request)
         run = self.client.submit(request)
-        if done is not None and not self.detach:
-            done.note_attended(run["run"])
         if done is not None:
+            done.note_attended(run["run"], is_detached=self.detach)
             write_record(f"done {run['run']}", str(done.path.absolute()))
         if options.outputs:
             write_record(f"run {run['run']}", self.delivery.destination)
@@ -151,8 +150,8 @@ class Session:
         if named is None and (has_tolerated or run["status"] in ("failure", "cancelled")):
             wait_until_stopped(self.client, run)
             run = self.client.rerun(run["run"], {"failed": True, "job": STEP if run["kind"] == "list" else None})
-        if self.delivery.done is not None and not self.detach:
-            self.delivery.done.note_attended(found["first_run"])
+        if self.delivery.done is not None:
+            self.delivery.done.note_attended(found["first_run"], is_detached=self.detach)
         return replace(self, delivery=self._recall_delivery(found))._finish(run)
 
     def read(self, target: str | None, *, follow: bool) -> int:

@@ -99,6 +99,8 @@ class Output(NamedTuple):
     path: str = ""
     is_partial: bool = False
     """Whether it was emptied, and has not got the earlier output back yet."""
+    end: str = ""
+    """A digest of its last bytes."""
 
 
 @dataclass(slots=True)
@@ -134,8 +136,11 @@ class DoneRecord:
     """The last run for which a command with this record has waited, until all its results have been dealt with."""
     is_attended_open: bool = False
     """Whether that run can have results to deliver. Records of 0.7.0 do not say."""
+    is_attended_detached: bool = False
+    """Whether its command has left it on purpose."""
     output: Output | None = None
-    output_paths: set[str] = field(default_factory=set[str])
+    outputs: dict[str, Output] = field(default_factory=dict[str, Output])
+    """The last one with each path."""
 
     @classmethod
     def read(cls, file: IO[bytes], name: str) -> "DoneRecord":
@@ -191,6 +196,7 @@ class DoneRecord:
         if "attended" in fields:
             self.attended_run = str(fields["attended"])
             self.is_attended_open = bool(fields.get("open"))
+            self.is_attended_detached = bool(fields.get("detached"))
         elif "adopted" in fields:
             self.adopted = str(fields["adopted"])
         elif "begun" in fields:
@@ -199,8 +205,9 @@ class DoneRecord:
             self.open_runs.pop(fields["ended"], None)
         elif "output" in fields:
             inode, size = fields["output"]
-            self.output = Output(int(inode), int(size), str(fields.get("path", "")), bool(fields.get("partial")))
-            self.output_paths.add(self.output.path)
+            path = str(fields.get("path", ""))
+            self.output = Output(int(inode), int(size), path, bool(fields.get("partial")), str(fields.get("end", "")))
+            self.outputs[path] = self.output
 
     def _decode_result(self, fields: dict[str, Any]) -> Result:
         """0.7.0 names the run of few results. That of any other is the one for which its command was waiting."""

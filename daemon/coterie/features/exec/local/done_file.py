@@ -65,9 +65,9 @@ class DoneFile:
         self._file.flush()
         os.fsync(self._file.fileno())
 
-    def note_attended(self, run: str) -> None:
+    def note_attended(self, run: str, *, is_detached: bool = False) -> None:
         """An empty `run` says that the last one has nothing more to give."""
-        self.append(self.record.write(attended=run, open=bool(run)))
+        self.append(self.record.write(attended=run, open=bool(run), detached=is_detached))
 
     def add(self, lines: bytes, written: Iterable[Path] = ()) -> None:
         """Let the next `commit` append the lines, after it has synced the `written` files."""

@@ -13,12 +13,14 @@ from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from coterie.cli.render.output import print_message
+from coterie.features.exec.local.file_digests import hash_content
 from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.features.items.done_record import SLOT_BYTES, DoneRecord, Output
 from coterie.formats.file_archive import read_range
 from coterie.lists.records import Row
 from coterie_protocols.errors import UserError
 
+HASHED_BYTES: Final = 4096
 END_BYTES_MAX: Final = 1024**2
 """How much of a log's end is searched for a line that a kill has cut."""
 
@@ -47,15 +49,19 @@ class RecordedOutput:
         return stdout.stat_file() is not None and bool(fcntl.fcntl(sys.stdout, fcntl.F_GETFL) & os.O_APPEND)
 
     def is_emptied(self, stdout: StandardOutput) -> bool:
-        """A file system reuses the inode of a deleted file, so that counts only if a path is unknown."""
+        """The file need not be empty any more, as in `{ echo header; coterie exec ...; } >FILE`.
+
+        A file system reuses the inode of a deleted file, so that counts only if a path is unknown.
+        """
         status = stdout.stat_file()
         last = self._record.output
-        if status is None or status.st_size or last is None or not self._record.results or self.is_log(stdout):
+        if status is None or last is None or not self._record.results or self.is_log(stdout):
             return False
         path = self._name_file()
-        if path and path in self._record.output_paths:
-            return True
-        return not (path and last.path) and last.inode == status.st_ino
+        if path and last.path:
+            known = self._record.outputs.get(path)
+            return known is not None and (known.is_partial or not status.st_size or _hash_end(known.size) != known.end)
+        return not status.st_size and last.inode == status.st_ino
 
     def _name_file(self) -> str:
         """Return the file's path as seen from the record, or an empty string on a system without /proc."""
@@ -87,21 +93,30 @@ class RecordedOutput:
         status = stdout.stat_file()
         if status is None:
             return b""
-        output = Output(status.st_ino, status.st_size, self._name_file(), is_partial=self.spool is not None)
+        is_partial = self.spool is not None
+        output = Output(status.st_ino, status.st_size, self._name_file(), is_partial, _hash_end(status.st_size))
         if output == self._record.output:
             return b""
-        return self._record.write(output=output[:2], path=output.path, partial=output.is_partial)
+        return self._record.write(output=output[:2], path=output.path, partial=is_partial, end=output.end)
+
+
+def _read_output(start: int, end: int) -> bytes | None:
+    try:
+        with open(f"/dev/fd/{sys.stdout.fileno()}", "rb") as file:
+            return b"".join(read_range(file, max(0, start), end))
+    except (PermissionError, FileNotFoundError):  # only Linux can open it again for reading
+        return None
+
+
+def _hash_end(size: int) -> str:
+    """Return a digest of what precedes that offset."""
+    return hash_content([_read_output(size - HASHED_BYTES, size) or b""])[:16]
 
 
 def _ends_inside_line(recorded_size: int, size: int) -> bool:
     """The first new line would be joined to the incomplete one. Binary output must stay as it is."""
-    try:
-        with open(f"/dev/fd/{sys.stdout.fileno()}", "rb") as file:
-            file.seek(max(0, size - END_BYTES_MAX, recorded_size - 1))
-            end = file.read()
-    except (PermissionError, FileNotFoundError):  # only Linux can open it again for reading
-        return False
-    return b"\0" not in end and not end.endswith(b"\n") and (b"\n" in end or not recorded_size)
+    end = _read_output(max(size - END_BYTES_MAX, recorded_size - 1), size)
+    return end is not None and b"\0" not in end and not end.endswith(b"\n") and (b"\n" in end or not recorded_size)
 
 
 class _Entry(NamedTuple):

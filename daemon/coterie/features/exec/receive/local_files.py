@@ -79,11 +79,12 @@ class LocalFiles:
         force: bool,
         changes: ReceivedChanges | None = None,
         notes: DeliveryNotes | None = None,
-        explain_keeping: Callable[[Path], str] = lambda _: "",
+        explain_keeping: Callable[[Path, bool], str] = lambda *_: "",
     ) -> None:
         """Without a `destination`, nothing is written.
 
-        `explain_keeping` is called before a file is replaced, and can forbid that with a reason.
+        `explain_keeping` is called before a path gets new content. It can forbid that with a reason, unless its second
+        argument says that this is forced, or replaces nothing.
         """
         self._explain_keeping = explain_keeping
         self._is_discarding = destination is None
@@ -250,7 +251,7 @@ class LocalFiles:
         if is_replacing and (not self._may_replace(name, existing, earlier) or self._has_local_log(parent, path)):
             self.notes.changed.add(name)
             return
-        if is_replacing and (reason := self._explain_keeping(self._top / name)):
+        if existing != digest and (reason := self._explain_keeping(self._top / name, self.force or not existing)):
             self.notes.problems.add(f"{name} was kept, because {reason}; to replace it, add --force")
             return
         has_old_journal = earlier.has_old_journal or (is_replacing and bool(self._list_journals(name)))

@@ -168,8 +168,8 @@ def _format_notes(names: "Notes") -> str:
     return f"{names[0]} and {names.total - 1:,} more"
 
 
-def report_files(files: "DeliveryNotes", run: "RunDocument") -> bool:
-    """Return whether all were written."""
+def report_files(files: "DeliveryNotes", run: "RunDocument", *, is_repeatable: bool = False) -> bool:
+    """Return whether all were written. A command that `is_repeatable` has a record, which any other would bypass."""
     print_some([f"error: {problem}" for problem in files.problems], files.problems.total)
     has_failed = run["status"] != "success"
     output = format_output(run["run"])
@@ -184,7 +184,8 @@ def report_files(files: "DeliveryNotes", run: "RunDocument") -> bool:
         print_message(f"warning: cannot set the time or the mode of {_format_notes(files.without_metadata)}")
     if files.changed:
         print_message(f"error: files that were changed locally were kept: {_format_notes(files.changed)}")
-        print_message(f"hint: to replace them, run: {output} --force")
+        remedy = "repeat this command with" if is_repeatable else f"run: {output}"
+        print_message(f"hint: to replace them, {remedy} --force")
     if files.conflicts:
         names = _format_notes(files.conflicts)
         print_message(f"error: no file was written, because the command has not seen what is here in {names}")

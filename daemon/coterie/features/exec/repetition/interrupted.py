@@ -80,7 +80,7 @@ class UndeliveredResults:
     def deliver(self, rows: list[Row], options: DeliveryOptions) -> None:
         """An item whose result cannot be written stays due."""
         short_id = self._run["run"][:RUN_CHARS_SHOWN]
-        print_message(f"taking {format_count(len(rows), 'finished item')} from the interrupted run {short_id}")
+        print_message(f"taking {format_count(len(rows), 'finished item')} from run {short_id}")
         target = options.change_target and options.change_target._replace(first_run=self._first_run)
         options = replace(options, change_target=target, first_run=self._first_run)
         with ListDelivery(self._client, self._run["run"], options, self._scratch) as delivery:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from coterie.cli.render.output import print_message
+from coterie.cli.runs.follow import RUN_FINISHED
 from coterie.client.calls.client import Client
 from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.exec.local.file_digests import hash_path
@@ -95,13 +96,17 @@ class Repetition:
         if reasons and not self._options.dry_run:
             if self._options.stale is None:
                 raise StaleResults(reasons)
-            decision = "kept" if self._options.stale == "keep" else "replaced"
-            print_message(f"{describe_stale(Counter(reasons))}, and will be {decision}")
+            print_message(f"{describe_stale(Counter(reasons))}; continuing with --stale {self._options.stale}")
 
     def _take_interrupted(self) -> None:
         options = self._options
+        if options.is_detached and self._record.is_attended_detached:  # the user collects each with `coterie output`
+            return
         run = find_interrupted_run(self._client, self._done)
         if run is not None and not options.dry_run:
+            if self._record.is_attended_detached and run["status"] not in RUN_FINISHED:
+                hint = f"cancel it, or wait for it: {self._delivery.format_delivery(run['run'])} --follow"
+                raise UserError("a detached run with this record is still going", hint)
             run = stop_run(self._client, run)
         if run is None or not self._record.is_attended_open:
             return
@@ -148,7 +153,7 @@ class Repetition:
             if not files.exists(name):
                 return f"{os.path.relpath(files.locate(name))} is missing"
         if result.overwritten:
-            return "another result has replaced their files"
+            return "other items have replaced their files"
         if undone := self._list_undone_edits(result):
             return f"the edit of {undone[0]} was undone"
         spool = self._done.output.spool
@@ -191,6 +196,10 @@ class Repetition:
         """Call it after a success. Their results stay until all of today's chunks have one."""
         if not self._outdated_chunks or not all(map(self._record.find, self._keys)):
             return
+        if count := sum(bool(result.files) for result in self._outdated_chunks):
+            print_message(
+                f"removing the files of {format_count(count, 'chunk')} that {self._options.each_chunk} no longer has"
+            )
         files = LocalFiles(self._delivery.destination, self._delivery.force)
         with closing(files):
             for key in (result.key for result in self._outdated_chunks):

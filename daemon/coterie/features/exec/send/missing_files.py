@@ -24,15 +24,19 @@ _OTHER_REPOSITORY: Final = ("clone", "init", "--no-index")
 """A command with one of these words makes its own repository, or needs none."""
 
 
+def list_mentions(arguments: Sequence[str]) -> list[Mention]:
+    """Return what a command and its scripts name. Raise OSError."""
+    positions = set(find_shell_scripts(arguments))
+    words = [argument for index, argument in enumerate(arguments) if index not in positions]
+    scripts = [argument for index, argument in enumerate(arguments) if index in positions]
+    return list(find_in_command(words, scripts))
+
+
 def refuse_missing_files(
     options: Options, tree: LocalTree, template: Template, items: Items, inputs: Collection[str]
 ) -> None:
     """The tree must be packed. `inputs` are the files that travel with their items. Raise UserError or OSError."""
-    arguments = template.arguments
-    positions = set(find_shell_scripts(arguments))
-    words = [argument for index, argument in enumerate(arguments) if index not in positions]
-    scripts = [argument for index, argument in enumerate(arguments) if index in positions]
-    mentions = list(find_in_command(words, scripts))
+    mentions = list_mentions(template.arguments)
     for mention in mentions:
         refuse_output_path(mention.text, options.outputs, mention.script)
     _refuse_missing_repository(options, tree, mentions)

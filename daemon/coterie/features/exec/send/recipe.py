@@ -10,6 +10,7 @@ from coterie.features.exec.local.delivery_log import read_deliveries
 from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.exec.local.file_digests import FileDigests
 from coterie.features.exec.options import Options
+from coterie.features.exec.send.missing_files import list_mentions
 from coterie.features.exec.send.tree import LocalTree
 from coterie.features.items.recipe import Recipe
 from coterie.system.input_files import STDIN
@@ -48,9 +49,9 @@ def build_recipe(
     paths = (*filter(None, lists), *options.env_file, *options.secret_file)
     own = {os.path.relpath(form, tree.root) for path in paths for form in (path, path.resolve())}
     own = {name for name in own if name in tree.sources or name in sources} | tree.own_files
-    words = {word for argument in options.arguments for word in (argument, *argument.split())}
+    words = {mention.text for mention in list_mentions(options.arguments)}
     named = {os.path.relpath(word, tree.root) for word in words if os.path.isfile(word)} - own
-    # A script can be among the inputs, as in `--each-file '*.py' -- python3 check.py`.
+    # A file that all items share can be among the inputs, as in `--each-file '*.py' -- python3 check.py`.
     named = {name for name in named if name in sources or name in inputs}
     names = sources.difference(inputs, own) | named
     return Recipe(

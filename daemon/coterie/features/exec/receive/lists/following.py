@@ -151,15 +151,17 @@ class ListDelivery:
             return
         failure_count = self._files.notes.failure_count
         names = self._write_files(record)
-        self._print(record, names)
         self._changes.add_result(_describe_result(row))
         if self._recorder is None and self._receipt is None:
+            self._print(record, names)
             return
-        self._stdout.flush()  # a kill must not find a part of the item in the buffer
         files = [] if row.error else [Path(self._options.destination.directory, name) for name in names]
         if self._recorder is not None and self._files.notes.failure_count == failure_count:
             self._recorder.remove_earlier_files(row, files, self._files.remove)
         has_files = self._files.notes.failure_count == failure_count
+        if has_files or self._receipt is not None:  # otherwise it stays due, and would be printed twice
+            self._print(record, names)
+        self._stdout.flush()  # a kill must not find a part of the item in the buffer
         has_change = self._changes.has_change(row.number)
         if self._receipt is not None:
             self._receipt.add(row, files, has_files=has_files and not has_change)
@@ -188,9 +190,8 @@ class ListDelivery:
             self._printer.print(record, names)
             self._spool.end_item(row)
 
-    def _explain_keeping(self, path: Path) -> str:
+    def _explain_keeping(self, path: Path, force: bool) -> str:
         row = self._row
-        force = self._options.force
         if not force and self._is_failed_group(row):
             return "an item of its group has failed"
         writer = self._recorder.claim_file(row, path, force=force) if self._recorder is not None else ""
@@ -267,7 +268,7 @@ class ListDelivery:
 
     def report_files(self, run: "RunDocument") -> bool:
         self._files.close()
-        return report_files(self._files.notes, run)
+        return report_files(self._files.notes, run, is_repeatable=self._done is not None)
 
     def _list_unsuccessful(self, *, is_complete: bool) -> None:
         """Write the file of `--failed`, and the JSON records of the items that have no result."""

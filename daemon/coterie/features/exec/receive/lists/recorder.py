@@ -44,9 +44,9 @@ class Recorder:
         return (bytes.fromhex(row.key), self._run) in self._record.shown
 
     def claim_file(self, row: Row, path: Path, *, force: bool) -> str:
-        """Call it before `row` replaces a file. Return the item whose file it is, if that forbids it.
+        """Call it before `row` writes a file. Return the item whose file it is, if that forbids it.
 
-        An item that this run repeats gives its file up. Its result is then stale, in case the run does not get to it.
+        An item that this run repeats gives its file up, and with `force`, any item does. Its result is then stale.
         """
         name = self._done.files.to_name(path)
         slot = bytes.fromhex(row.key)[:SLOT_BYTES]
@@ -56,7 +56,7 @@ class Recorder:
                 return owner.item
         for owner in others:
             rest = tuple(other for other in owner.files if other != name)
-            self._done.add(self._record.put(owner._replace(files=rest, overwritten=not force)))
+            self._done.add(self._record.put(owner._replace(files=rest, overwritten=True)))
         return ""
 
     def remove_earlier_files(self, row: Row, files: Iterable[Path], remove: Callable[[Path], None]) -> None:

@@ -9,6 +9,7 @@ import stat
 import sys
 from bisect import bisect
 from collections.abc import Iterator, Mapping
+from contextlib import nullcontext
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
@@ -159,7 +160,7 @@ def _make_seekable(source: Path, spool: Path) -> Path:
     """The number and the size of the chunks must be known before the first is sent."""
     if source != STDIN and stat.S_ISREG(source.stat().st_mode):
         return source
-    with sys.stdin.buffer if source == STDIN else source.open("rb") as stream, spool.open("wb") as file:
+    with nullcontext(sys.stdin.buffer) if source == STDIN else source.open("rb") as stream, spool.open("wb") as file:
         shutil.copyfileobj(stream, file, CHUNK_BYTES)
     return spool
 
