@@ -3,6 +3,7 @@
 import json
 import os
 import shlex
+import shutil
 import signal
 import subprocess
 import sys
@@ -381,6 +382,34 @@ def test_a_detached_run_is_taken_once_it_has_ended(user) -> None:
     stdout, messages = user.run(*command)
     assert stdout == b"a\n"
     assert "nothing was started" in messages
+
+
+def test_an_empty_inbox_is_no_error(user) -> None:
+    command = ("--done", "in.done", "--apply", "gzip")
+    for _ in range(2):
+        user.run("--each-file", "in/?", *command)
+    assert sorted(os.listdir(user.tree / "in")) == ["a.gz", "b.gz"]
+    for pattern in ("absent/*", "in/absent"):
+        assert "matches no file" in user.run("--each-file", pattern, *command, code=2)[1]
+
+
+def test_items_whose_stored_results_are_lost_run_again(tmp_path) -> None:
+    daemon = DaemonProcess(tmp_path / "own", settings={"isolation": "host", "slots": 2})
+    init_coterie(daemon.data_dir, "lossy")
+    user = User(daemon, tmp_path / "ann")
+    command = ("--each", "list", "--done", "list.done", "echo")
+    with kill_on_exit(daemon):
+        daemon.start().wait_until_ready()
+        user.write("list", "a\n")
+        redirect(user, "w", *command)
+        user.write("list", "a\nb\n")
+        run = interrupt(user, *command, done=1)
+        until(lambda: daemon.client.run(run)["status"], "success".__eq__, WAIT_S_MAX)
+        daemon.stop()
+        shutil.rmtree(daemon.data_dir / "blobs")
+        daemon.start().wait_until_ready()
+        assert "1 result is stale, because their output has expired" in redirect(user, "w", *command, code=2)[1]
+        assert redirect(user, "w", *REDO, *command)[0] == "a\nb\n"
 
 
 def test_results_in_a_record_of_the_last_release_are_current(user) -> None:

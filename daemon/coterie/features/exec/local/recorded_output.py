@@ -145,6 +145,10 @@ class OutputSpool:
         self._entries[bytes.fromhex(row.key)[:SLOT_BYTES]] = _Entry(row.is_added, row.number, self._start, end)
         self._start = end
 
+    def abandon_item(self) -> None:
+        """Forget what has been written since the last item ended."""
+        self._start = self._file.tell()
+
     def has(self, key: bytes) -> bool:
         return key[:SLOT_BYTES] in self._entries
 

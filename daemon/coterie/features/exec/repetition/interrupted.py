@@ -11,8 +11,7 @@ from coterie.client.calls.connection import OptionalRoute
 from coterie.client.list_source import DaemonList
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.local.done_file import DoneFile
-from coterie.features.exec.receive.delivery import explain_damage
-from coterie.features.exec.receive.lists.earlier_output import open_results
+from coterie.features.exec.receive.lists.earlier_output import open_results, tolerate_loss
 from coterie.features.exec.receive.lists.following import ListDelivery
 from coterie.features.exec.receive.lists.run_list import RunList
 from coterie.features.exec.receive.outcome import DeliveryOptions
@@ -60,7 +59,7 @@ class UndeliveredResults:
         """Those of the finished items."""
         self.recipe: Recipe | None = None
         source = DaemonList(client, run["run"], STEP)
-        with OptionalRoute(), explain_damage(run["run"]), open_results(source, scratch) as (reader, records):
+        with tolerate_loss(run["run"]), open_results(source, scratch) as (reader, records):
             run_list = RunList(source, reader, scratch)
             rows: list[Row] = []
             for row, _ in records:
@@ -83,8 +82,9 @@ class UndeliveredResults:
         print_message(f"taking {format_count(len(rows), 'finished item')} from run {short_id}")
         target = options.change_target and options.change_target._replace(first_run=self._first_run)
         options = replace(options, change_target=target, first_run=self._first_run)
-        with ListDelivery(self._client, self._run["run"], options, self._scratch) as delivery:
-            delivery.take({row.position for row in rows}, self._run)
+        run = self._run
+        with ListDelivery(self._client, run["run"], options, self._scratch) as delivery:
+            delivery.take({row.position for row in rows}, run, tolerate_loss(run["run"]))
 
     def distrust_earlier(self, rows: list[Row]) -> None:
         """These rows are not taken, but may have replaced the files of earlier results just before a kill."""

@@ -79,7 +79,7 @@ class Submission:
             options.failed,
         )
         self._uploads = Uploads(client, self._tree, scratch, is_dry_run=options.dry_run)
-        self._files = InputFiles(self._tree, options.each_file)
+        self._files = InputFiles(self._tree, options.each_file, may_be_empty=done is not None)
         if done is not None and done.record.origins:
             self._files.drop(partial(_was_created_by_edit, done, self._files))
         _refuse_expanded_pattern(options)

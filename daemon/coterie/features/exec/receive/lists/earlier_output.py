@@ -6,8 +6,9 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING
 
+from coterie.cli.render.output import print_message
 from coterie.client.calls.client import Client
-from coterie.client.calls.connection import OptionalRoute
+from coterie.client.calls.connection import OptionalRoute, RequestRejected
 from coterie.client.list_source import DaemonList
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.local.done_file import DoneFile
@@ -20,6 +21,7 @@ from coterie.formats.humanize import format_count
 from coterie.lists.reading import ListReader, OutputReader
 from coterie.lists.records import Record
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecRunDocument
@@ -49,8 +51,9 @@ def keep_output(
         spool = output.spool = OutputSpool(file)
         done.append(output.mark(stdout))
         for run in dict.fromkeys(result.run for result in done.record.results.values() if result.printed or as_json):
-            with OptionalRoute(), explain_damage(run):  # it can have expired
+            with tolerate_loss(run):
                 _read_run(client, done, run, spool, scratch, as_json=as_json)
+            spool.abandon_item()
         try:
             yield
         finally:
@@ -61,8 +64,8 @@ def keep_output(
         stdout.raise_if_closed()
         if (lacking := list_lacking(done)) and not is_partial:
             raise UserError(
-                f"the file lacks the output of {format_count(len(lacking), 'item')}, such as {lacking[0].item}",
-                "their runs have expired; to run them again, give `coterie exec` --stale redo",
+                f"the file lacks the expired output of {format_count(len(lacking), 'item')}, such as {lacking[0].item}",
+                "to run them again, give `coterie exec` --stale redo; for only the new output, use `| cat >FILE`",
             )
 
 
@@ -78,6 +81,16 @@ def _read_run(client: Client, done: DoneFile, run: str, spool: OutputSpool, scra
             if result is not None and result.run == run and result.failed == bool(record.row.error):
                 printer.print(record, [done.files.to_item(name) for name in result.files])
                 spool.end_item(record.row)
+
+
+@contextmanager
+def tolerate_loss(run: str) -> Generator[None]:
+    """End the block if an earlier run has expired, or its machines are offline. Its items can run again."""
+    try:
+        with OptionalRoute(), explain_damage(run):
+            yield
+    except RequestRejected as error:
+        print_message(f"cannot read run {run[:RUN_CHARS_SHOWN]}: {error.message}")
 
 
 @contextmanager

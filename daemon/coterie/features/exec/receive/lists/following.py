@@ -3,7 +3,7 @@
 import json
 import signal
 from collections.abc import Container, Generator, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, Self
@@ -111,10 +111,13 @@ class ListDelivery:
         for records in self._reader.iter_rest():
             self._write_all(records)
 
-    def take(self, positions: Container[int], run: "RunDocument") -> None:
-        """Deliver some results of a run that has ended, without a conclusion."""
+    def take(self, positions: Container[int], run: "RunDocument", reading: AbstractContextManager[None]) -> None:
+        """Deliver some results of a run that has ended, without a conclusion. `reading` can end that early."""
         self._wanted = positions
-        self.deliver_rest()
+        with reading:
+            self.deliver_rest()
+        if self._spool is not None:
+            self._spool.abandon_item()
         self.report_files(run)
         self._deliver_changes()
 

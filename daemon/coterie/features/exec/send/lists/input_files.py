@@ -20,7 +20,9 @@ class InputFiles:
     The constructor raises UserError or OSError.
     """
 
-    def __init__(self, tree: LocalTree, patterns: Iterable[str]) -> None:
+    def __init__(self, tree: LocalTree, patterns: Iterable[str], *, may_be_empty: bool = False) -> None:
+        """A pattern that `may_be_empty` still needs its fixed directory."""
+        self._may_be_empty = may_be_empty
         self._tree = tree
         self.outside: dict[str, str] = {}
         """The path of each such file, by its name."""
@@ -44,6 +46,8 @@ class InputFiles:
             items = self._match_outside(pattern, prefix)
         items = {name: item for name, item in items.items() if not tree.is_own_output(name)}
         found = self._drop_excluded(items) if tree.has_exclusions else list(items)
+        if not found and self._may_be_empty and os.path.isdir(prefix) and not _is_literal_file(pattern):
+            return []
         if not found:
             raise build_no_match_error("--each-file", pattern)
         sent = tree.withhold_credentials(found, follows_links=True)
@@ -92,6 +96,10 @@ class InputFiles:
                     f"{path} would be the item {self._tree.to_item(name)}, but the project uses that path",
                     "move the project's file or the --output directory, or run this in another directory",
                 )
+
+
+def _is_literal_file(pattern: str) -> bool:
+    return glob.escape(pattern) == pattern and not os.path.isdir(pattern)
 
 
 def _find_prefix(pattern: str) -> str:
