@@ -16,7 +16,9 @@ import trio
 from coterie.api.problems import RequestRejected
 from coterie_protocols.errors import NotFound, TryLater
 
-PENDING_MAX = 16
+PENDING_MAX = 1024
+PENDING_S_MAX = 600.0
+"""How long an upload is sure to wait for its submission. A killed client never sends that."""
 CHUNK_TIMEOUT_S = 30.0
 
 
@@ -26,7 +28,8 @@ class Uploads:
     def __init__(self, directory: Path, bytes_max: int) -> None:
         self._directory = directory
         self._bytes_max = bytes_max
-        self._pending: dict[str, Path] = {}
+        self._pending: dict[str, float] = {}
+        """When each upload has arrived."""
 
     def clear(self) -> None:
         """Create the directory, and delete any uploads left by a previous daemon."""
@@ -37,19 +40,29 @@ class Uploads:
     async def receive(self, chunks: AsyncIterator[bytes]) -> tuple[str, int]:
         """Store an upload, and return its name and size in bytes.
 
-        Raise RequestRejected if the upload is too large or stalls, and TryLater if the disk is full.
+        Raise RequestRejected if the upload is too large or stalls, and TryLater if there is no room for it.
         """
+        self._delete_abandoned()
+        if len(self._pending) >= PENDING_MAX:
+            raise TryLater(f"{PENDING_MAX:,} source trees are waiting for their submissions", "try again later")
         name = secrets.token_hex(16)
-        path = self._directory / f"{name}.tar"
+        path = self._locate(name)
         try:
             size = await self._write(path, chunks)
         except BaseException:  # Includes cancellation by a client disconnect; the file is not tracked yet.
             path.unlink(missing_ok=True)
             raise
-        while len(self._pending) >= PENDING_MAX:
-            self._pending.pop(next(iter(self._pending))).unlink(missing_ok=True)
-        self._pending[name] = path
+        self._pending[name] = trio.current_time()
         return name, size
+
+    def _locate(self, name: str) -> Path:
+        return self._directory / f"{name}.tar"
+
+    def _delete_abandoned(self) -> None:
+        for name, arrived_at in list(self._pending.items()):
+            if trio.current_time() - arrived_at > PENDING_S_MAX:
+                del self._pending[name]
+                self._locate(name).unlink(missing_ok=True)
 
     @contextmanager
     def consume(self, name: str | None) -> Generator[Path | None]:
@@ -65,7 +78,8 @@ class Uploads:
                 f"uploaded source {name!r} not found",
                 "upload it to /v1/sources first; an upload is valid for only one submission",
             )
-        path = self._pending.pop(name)
+        del self._pending[name]
+        path = self._locate(name)
         try:
             yield path
         finally:

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Final
 
@@ -46,13 +46,6 @@ class _Connection:
         if not isinstance(value, dict):
             raise BadMessage("a frame is not an object")
         return value, data
-
-
-@dataclass(slots=True)
-class _Archive:
-    parts: list[Part] = field(default_factory=list[Part])
-    problem: str = ""
-    """Why it could not be stored."""
 
 
 class SandboxedExecutor:
@@ -156,7 +149,7 @@ class SandboxedExecutor:
             await lane.stream.send_all(encode_frame({"type": ToExecutor.INPUT}, data))
 
     async def _receive_results(self, lane: _Connection, progress: Progress, reports: Reports) -> None:
-        archive = _Archive()
+        parts: list[Part] = []
         size = 0
         while True:
             frame, data = await lane.receive()
@@ -166,13 +159,13 @@ class SandboxedExecutor:
             match FromExecutor(frame["type"]):
                 case FromExecutor.ENDED:
                     reports.opened.add(_get_opened(frame))
-                    self._record_end(progress, frame, data, archive)
+                    self._record_end(progress, frame, data)
                 case FromExecutor.PART:
-                    await self._store_part(archive, frame["name"])
+                    parts.append(await self._store_part(frame["name"]))
                 case FromExecutor.ARCHIVED:
-                    rows = (_attach(decode_row_untrusted(row), archive) for row in frame["rows"])
+                    rows = (_attach(decode_row_untrusted(row), parts) for row in frame["rows"])
                     progress.records += (Record(self._mask_row(row)) for row in rows)
-                case FromExecutor.SLOW if not archive.parts:
+                case FromExecutor.SLOW if not parts:
                     reports.report(progress, running=_get_leased_position(progress, frame))
                 case FromExecutor.NOTICE:
                     self._pass_notice(reports, self.mask(str(frame["topic"]), 64), str(frame["text"]))
@@ -185,9 +178,9 @@ class SandboxedExecutor:
                 case _:
                     raise BadMessage(f"a frame of the type {frame['type']} is out of place")
 
-    def _record_end(self, progress: Progress, frame: dict[str, Any], data: bytes, archive: _Archive) -> None:
+    def _record_end(self, progress: Progress, frame: dict[str, Any], data: bytes) -> None:
         position = _get_leased_position(progress, frame)
-        has_failed = frame["has_failed"] or archive.problem
+        has_failed = frame["has_failed"]
         progress.verdicts[position] = Verdict.FAILED if has_failed else Verdict.SUCCEEDED
         if has_failed and frame["is_final"]:
             progress.verdicts[position] = Verdict.FINAL
@@ -211,15 +204,15 @@ class SandboxedExecutor:
             error=self.mask(row.error), masked_item=self.mask(row.item), left_advice=self.mask(row.left_advice)
         )
 
-    async def _store_part(self, archive: _Archive, name: str) -> None:
+    async def _store_part(self, name: str) -> Part:
+        """A full disk or a quota is the machine's fault, so the item has to run elsewhere."""
         if not _PART_NAME.fullmatch(name):  # a path could lead to the daemon's own files
             raise BadMessage("a part has an invalid name")
         with self._call.exchange.consume(name) as path:
             try:
-                if not archive.problem:
-                    archive.parts.append(Part(await self._store(path), path.stat().st_size))
+                return Part(await self._store(path), path.stat().st_size)
             except UserError as error:
-                archive.problem = f"cannot store its output: {error.describe()}"
+                raise CannotStartItems(f"cannot store an item's output: {error.describe()}") from None
 
     def _pass_notice(self, reports: Reports, topic: str, text: str) -> None:
         if len(self._topics) < TOPICS_MAX:
@@ -258,11 +251,11 @@ def _iter_pieces(lines: list[bytes]) -> Iterator[Piece]:
             yield from file.pieces
 
 
-def _attach(row: Row, archive: _Archive) -> Row:
-    if archive.problem or not archive.parts:
-        error = archive.problem or "its output is missing"
+def _attach(row: Row, parts: list[Part]) -> Row:
+    if not parts:
+        error = "its output is missing"
         return row._replace(error=error, stdout_size=0, stdout_offset=0, files=(), parts=(), has_archived_files=False)
-    return row._replace(files=(), parts=tuple(archive.parts))
+    return row._replace(files=(), parts=tuple(parts))
 
 
 def _describe_malformed(error: Exception) -> str:
