@@ -1,5 +1,6 @@
 """The record of `--done`, and what a try can ask for."""
 
+import hashlib
 import io
 from email.utils import formatdate
 from pathlib import Path
@@ -20,7 +21,7 @@ from coterie.lists.plan import ITEMS_MEMBER, Item, Plan
 from coterie.lists.records import Record, Row
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import BadMessage, UserError
-from support.exec_submission import Submitted
+from support.exec_submission import FakeClient, Submitted
 
 
 def build_row(item: str, *added: str, **fields) -> Row:
@@ -247,3 +248,28 @@ def test_a_damaged_recipe_is_refused(content: bytes) -> None:
         archive.writestr(RECIPE_MEMBER, content)
         with pytest.raises(BadMessage):
             Recipe.read_untrusted(archive)
+
+
+def test_an_edit_during_the_upload_does_not_pass_for_what_was_sent(tmp_path, monkeypatch) -> None:
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    Path("list").write_text("a\n")
+    Path("rules").write_text("sent")
+    put_blob = FakeClient.put_blob
+
+    def edit_and_put(*arguments):
+        Path("rules").write_text("edited")
+        return put_blob(*arguments)
+
+    monkeypatch.setattr(FakeClient, "put_blob", edit_and_put)
+    recipe = Submitted(["--each", "list", "--done", "record", "echo"]).read_json("command.items", RECIPE_MEMBER)
+    assert recipe["files"] == {"rules": hashlib.sha256(b"sent").hexdigest()}
+
+
+def test_added_items_continue_although_the_list_is_empty(tmp_path, monkeypatch) -> None:
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    Path("list").touch()
+    Path("record").write_bytes(HEADER + DoneRecord().add_result(build_row("seed", "page"), "run"))
+    submitted = Submitted(["--each", "list", "--done", "record", "echo"])
+    assert Item.decode(submitted.read("command.items", ITEMS_MEMBER)).text == "page"

@@ -296,6 +296,8 @@ class Submission:
         options = self._options
         subset = self.subset
         plan = subset.plan
+        if subset.recipe is not None:  # digests from after the packing could be those of a later edit
+            subset = replace(subset, recipe=replace(subset.recipe, files=dict(subset.recipe.files)))
         text = build_workflow(
             self._builder,
             plan,

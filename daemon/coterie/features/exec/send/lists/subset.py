@@ -37,9 +37,6 @@ class Subset:
 
     def complete(self, items: Iterable[Item]) -> Iterator[Item]:
         """Give the selected items their keys and numbers, and append the pending ones."""
-        if not self.keys:
-            yield from items
-            return
         for number, (item, position) in enumerate(zip(items, self.positions, strict=True)):
-            yield item._replace(shift=position - number, key=self.keys[position].hex())
+            yield item._replace(shift=position - number, key=self.keys[position].hex()) if self.keys else item
         yield from self.pending
