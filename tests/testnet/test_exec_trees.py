@@ -223,7 +223,7 @@ def test_a_list_starts_nothing_after_an_item_has_left_files(user, options) -> No
     assert stdout == "a\n"
     assert list(fetch_left(user, stderr).values()) == ["kept\n"]
     if "--done" in options:
-        assert run_list(user, "--done record", 'echo "$1"')[0] == "b\nc\nd\n"
+        assert run_list(user, "--done record --stale keep", 'echo "$1"')[0] == "b\nc\nd\n"
 
 
 @on("bwrap")

@@ -6,7 +6,7 @@ from collections.abc import Container, Generator, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Final, Self
 from zipfile import ZipFile
 
 from coterie.cli.render.output import print_message, show_status
@@ -39,6 +39,9 @@ from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.formats.documents import MapDocument, RunDocument
+
+UNCOMMITTED_BYTES_MAX: Final = 1024**2
+"""How much output a kill can repeat, apart from that of one item. A page can have many times as much."""
 
 
 class ListDelivery:
@@ -122,6 +125,7 @@ class ListDelivery:
         self._deliver_changes()
 
     def _write_all(self, records: Iterator[Record]) -> None:
+        uncommitted_bytes = 0
         with self._defer_interruption():
             for record in records:
                 self._display.clear()
@@ -132,13 +136,20 @@ class ListDelivery:
                     self._failures.add_success(record.row)
                 if self._is_interrupted:
                     break
-            self._stdout.flush()
-            if self._failed_files is not None:
-                self._failed_files.save()
-            if self._done is not None:
-                self._done.commit(self._stdout)
-            if self._receipt is not None:
-                self._receipt.commit(self._stdout)
+                uncommitted_bytes += record.row.stdout_size
+                if uncommitted_bytes >= UNCOMMITTED_BYTES_MAX:
+                    self._commit()
+                    uncommitted_bytes = 0
+            self._commit()
+
+    def _commit(self) -> None:
+        self._stdout.flush()
+        if self._failed_files is not None:
+            self._failed_files.save()
+        if self._done is not None:
+            self._done.commit(self._stdout)
+        if self._receipt is not None:
+            self._receipt.commit(self._stdout)
 
     def _is_skipped(self, row: Row) -> bool:
         is_recorded = self._recorder is not None and self._recorder.has_result(row)
