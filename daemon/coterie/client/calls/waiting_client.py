@@ -57,17 +57,21 @@ class WaitingClient(Client):
 
         def read_rest() -> Generator[bytes]:
             nonlocal size, checksum
-            to_skip, expected, found = size, checksum, 0
+            to_skip = size
+            expected = checksum
+            actual = 0
             for chunk in self._direct._stream(target, timeout_s):
-                skipped, new = chunk[:to_skip], chunk[to_skip:]
+                skipped = chunk[:to_skip]
+                new = chunk[to_skip:]
                 to_skip -= len(skipped)
-                found = zlib.crc32(skipped, found)
-                if new and found != expected:
+                actual = zlib.crc32(skipped, actual)
+                if new and actual != expected:
                     break
                 if new:
-                    size, checksum = size + len(new), zlib.crc32(new, checksum)
+                    size += len(new)
+                    checksum = zlib.crc32(new, checksum)
                     yield new
-            if to_skip or found != expected:
+            if to_skip or actual != expected:
                 raise UserError("the run's output has changed during its download", "read it again")
 
         return self._continue(read_rest)
@@ -81,11 +85,13 @@ class WaitingClient(Client):
 
     def _continue(self, read_rest: Callable[[], Generator[T]]) -> Generator[T]:
         """Yield from `read_rest` until one call of it completes. The limits start again with each value."""
-        deadline, has_waited = inf, False
+        deadline = inf
+        has_waited = False
         while True:
             try:
                 for value in read_rest():
-                    deadline, has_waited = inf, False
+                    deadline = inf
+                    has_waited = False
                     yield value
                 return
             except RequestRejected as error:

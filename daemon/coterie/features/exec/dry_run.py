@@ -21,7 +21,8 @@ def print_dry_run(submission: Submission, review: "Review | None", *, has_items:
     size = submission.measure()
     commands = submission.list_commands(COMMANDS_SHOWN_MAX)
     reasons = Counter(review.stale.values() if review else ())
-    due = review.due_count if review else len(submission.items) if has_items else 1
+    total = len(submission.items) if has_items else 1
+    due = review.due_count if review else total
     done = review.done_count if review else 0
     if as_json:
         counts = {"due": due, "done": done, "stale": reasons.total(), "reasons": dict(reasons.most_common())}

@@ -213,7 +213,8 @@ class Journal:
         excerpt = Excerpt(
             cursor, count == size, manifest.total, manifest.done, manifest.failed, tuple(manifest.notices)
         )
-        list_blob = (manifest.items.cid if manifest.items else manifest.list_blob) if manifest.version > 1 else ""
+        archive = manifest.items.cid if manifest.items else manifest.list_blob
+        list_blob = archive if manifest.version > 1 else ""
         return replace(
             excerpt, listed=manifest.listed, skipped_items=manifest.skipped, opened=opened, list_blob=list_blob
         )

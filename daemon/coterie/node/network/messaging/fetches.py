@@ -278,7 +278,8 @@ class _FetchResponse(AsyncIterator[bytes]):
             self._counters.fetch_bytes_in += len(data)
             return data
         record = await self._read_record()
-        kind, data = record[:1], record[1:]
+        kind = record[:1]
+        data = record[1:]
         if kind == CHUNK:
             return data
         if kind == END and data == encode_length(self._received_bytes):

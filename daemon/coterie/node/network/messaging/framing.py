@@ -66,7 +66,8 @@ class FrameReader:
 
         Return their concatenation, without the prefixes.
         """
-        bodies, position = list[slice](), 0
+        bodies: list[slice] = []
+        position = 0
         while self._buffer.startswith(prefix, position + LENGTH_BYTES):
             start = position + LENGTH_BYTES
             length = int.from_bytes(self._buffer[position:start], "big")

@@ -41,7 +41,8 @@ class NoiseRecords:
             raise ConnectionClosedError("the peer sent an empty record")
         self._position = start + length
         if self._position == len(self._buffer):
-            self._buffer, self._position = b"", 0  # an idle connection holds no memory
+            self._buffer = b""  # an idle connection holds no memory
+            self._position = 0
         return message
 
     async def _fill(self, count: int, read_ahead_bytes: int) -> None:
