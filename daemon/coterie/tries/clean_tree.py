@@ -144,8 +144,8 @@ class CleanTree:
         before = {name for name, stamp in different if stat.S_ISDIR(stamp.mode) and self._stamps.get(name) == stamp}
         after = {name for name, stamp in different if stat.S_ISDIR(stamp.mode) and stamps.get(name) == stamp}
         made = {name for name in after - before if not os.listdir(self.top / name)}
-        kept = (sorted(name for name in names if not is_skipped(name)) for names in (files, made, before - after))
-        return Differences(*kept)
+        groups = (files, made, before - after, after)
+        return Differences(*(sorted(name for name in names if not is_skipped(name)) for names in groups))
 
     def _scan(
         self, top: Path, roots: list[str] | None, enters: Callable[[str], bool] = lambda _: True

@@ -100,7 +100,8 @@ class LeftFileFinder:
         """Return the names that differ from the clean tree, and that no rule for whole directories exempts."""
         differences = tree.compare(self._is_exempt)
         files = [name for name in differences.files if read_content(tree.top / name) != tree.read_clean(name)]
-        return [*files, *differences.made_directories, *differences.removed_directories]
+        with_other_mode = self._set_up.travelled.intersection(differences.changed_directories)
+        return [*files, *differences.made_directories, *differences.removed_directories, *with_other_mode]
 
     def _is_exempt(self, name: str) -> bool:
         """Only the new part of a name counts, so a new file in `.github` is no hidden one."""

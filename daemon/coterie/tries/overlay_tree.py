@@ -58,7 +58,7 @@ class OverlayTree:
         return not stat.S_ISDIR(upper) or not upper & stat.S_IRUSR or _is_opaque(self._upper / name)
 
     def compare(self, is_skipped: IsSkipped) -> Differences:
-        differences = Differences([], [], [])
+        differences = Differences([], [], [], [])
         for name in sorted(set(self.iter_candidates(is_skipped))):
             before = _read_mode(self._original, name)
             after = _read_mode(self.top, name)
@@ -68,6 +68,8 @@ class OverlayTree:
                 differences.made_directories.append(name)
             if stat.S_ISDIR(before) and not stat.S_ISDIR(after):
                 differences.removed_directories.append(name)
+            if stat.S_ISDIR(after) and after != before:
+                differences.changed_directories.append(name)
         return differences
 
     def reset(self) -> None:

@@ -18,6 +18,8 @@ class Differences(NamedTuple):
     made_directories: list[str]
     """Only the empty ones."""
     removed_directories: list[str]
+    changed_directories: list[str]
+    """Those that are new, or have another mode."""
 
 
 class Tree(Protocol):

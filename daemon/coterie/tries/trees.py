@@ -167,7 +167,7 @@ class _SharedTree:
         self.top = top
 
     def compare(self, is_skipped: IsSkipped) -> Differences:
-        return Differences([], [], [])
+        return Differences([], [], [], [])
 
     def read_clean(self, name: str) -> Content | None:
         return None

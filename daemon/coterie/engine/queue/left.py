@@ -65,7 +65,7 @@ class TreeWrites:
                 yield from (child for child in self._travelled if child.startswith(prefix) and not is_skipped(child))
 
     def compare(self, is_skipped: IsSkipped) -> Differences:
-        differences = Differences([], [], [])
+        differences = Differences([], [], [], [])
         for name in sorted(set(self._iter_written(is_skipped))):
             stamp = read_stamp(self.top / name)
             if name in self._stamps and self._stamps[name] == stamp:

@@ -458,3 +458,28 @@ def test_only_upgraded_machines_with_git_take_a_repository(project) -> None:
         Submitted(["--branch", "fix", "--cron", "0 3 * * *", "--name", "daily", "true"])
     shutil.rmtree(project / ".git")
     assert "coterie-git" not in Submitted(["--apply", "true"]).jobs["command"]["runs-on"]
+
+
+def test_applied_files_get_the_times_that_they_get_at_home(project) -> None:
+    shell(project, "touch -d @1000 a b d/c")
+    run = ChangeRun(project)
+    run.run("echo new >z; cp -p d/c copy; touch -d @2000 d/c; until [ b -nt z ]; do echo two >b; done")
+    assert run.deliver()
+    times = {name: (project / name).stat().st_mtime_ns for name in ("a", "b", "copy", "d/c", "z")}
+    assert (times["a"], times["copy"], times["d/c"]) == (1000 * 10**9, 1000 * 10**9, 2000 * 10**9)
+    assert times["b"] > times["z"] > times["d/c"], "make must see that b was made from z"
+
+
+def test_a_file_that_was_edited_meanwhile_keeps_its_time(project) -> None:
+    run = ChangeRun(project)
+    run.run("touch -d @2000 a")
+    shell(project, "echo mine >a; touch -d @3000 a")
+    assert run.deliver()
+    assert (project / "a").stat().st_mtime == 3000
+
+
+def test_applied_directories_get_their_modes(project) -> None:
+    run = ChangeRun(project)
+    run.run("chmod 750 d; mkdir -m 700 keys empty; echo key >keys/a")
+    assert run.deliver()
+    assert shell(project, "stat -c %a d keys empty").split() == ["750", "700", "700"]

@@ -22,6 +22,7 @@ from coterie.actions.runner.output.masks import Masker
 from coterie.actions.runner.reports.durations import SOURCE_SUFFIXES, FileDurations
 from coterie.sandbox.untrusted_files import open_guarded, read_guarded
 from coterie.sandbox.workspace import Workspace
+from coterie.system.file_clock import read_file_clock_ns
 from coterie.system.symlinks import is_inside
 from coterie_protocols.scheduling.tasks.step_records import JobTests
 from coterie_protocols.workflow.planning.splits import is_plain_path
@@ -37,8 +38,6 @@ GIT_INDEX_BYTES_MAX: Final = 64 * 1024 * 1024
 TICK_S: Final = 0.01
 """The longest interval of the kernel's timer. File times lag behind the clock by up to that much."""
 _TICK_S_MIN: Final = 0.001
-_FILE_CLOCK: Final = 5
-"""CLOCK_REALTIME_COARSE, from which the kernel takes file times."""
 _SKIPPED_DIRECTORIES: Final = frozenset({".git", "node_modules", "site-packages", "__pycache__"})
 _IMPORTING_ACTION: Final = re.compile(r"(?i)[^/]+/(checkout|cache(/restore)?|(action-)?download-artifact)@.*")
 
@@ -68,13 +67,13 @@ class ReportSearch:
             self._imports.append(range(started_ns, time.time_ns()))
         # The next step's files must get later times. The limit applies if the clock has been set back.
         with trio.move_on_after(2 * TICK_S):
-            while time.clock_gettime_ns(_FILE_CLOCK) < self._imports[-1].stop:  # noqa: ASYNC110 - a tick has no event
+            while read_file_clock_ns() < self._imports[-1].stop:  # noqa: ASYNC110 - a tick has no event
                 await trio.sleep(_TICK_S_MIN)
 
     @contextmanager
     def watch_tests(self) -> Generator[None]:
         """Take the durations of test files from the reports that are written within the block."""
-        started_ns = time.clock_gettime_ns(_FILE_CLOCK)
+        started_ns = read_file_clock_ns()
         try:
             yield
         finally:

@@ -6,7 +6,7 @@ import json
 import os
 import re
 import stat
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 from zipfile import ZipFile, ZipInfo
@@ -53,6 +53,15 @@ class Entry(NamedTuple):
     is_ignored: bool = False
 
 
+class Time(NamedTuple):
+    """The modification time of a file that a try has written or touched. `id` is that of its content."""
+
+    name: str
+    id: str
+    ns: int | None
+    """None if the job's clock has set it. That clock can differ from the user's, so only the order is kept."""
+
+
 class Change(NamedTuple):
     entries: Sequence[Entry]
     made_directories: Sequence[str] = ()
@@ -61,6 +70,9 @@ class Change(NamedTuple):
     left_behind: Sequence[str] = ()
     """Some of the changed files that do not come back."""
     left_count: int = 0
+    times: Sequence[Time] = ()
+    """From the oldest to the newest."""
+    directory_modes: Mapping[str, int] = {}
 
 
 class Base(NamedTuple):
@@ -112,6 +124,11 @@ def read_version(path: Path | None) -> Version | None:
     return Version(mode, digest.hexdigest())
 
 
+def has_content(path: Path, id_: str) -> bool:
+    version = read_version(path)
+    return version is not None and version.id == id_
+
+
 def read_text_content(content: IO[bytes]) -> bytes | None:
     """Return None if it is binary, or too large to be compared by lines."""
     data = content.read(TEXT_BYTES_MAX + 1)
@@ -127,15 +144,13 @@ def name_new_member(number: int) -> str:
 
 
 def write_change(archive: ZipFile, change: Change, top: Path, old_paths: Sequence[Path | None] = ()) -> None:
-    """`top` has the new files, and `old_paths` are those of the entries.
-
-    The new files are stored from the oldest to the newest, so that `--apply` can keep the order of their times.
-    """
+    """`top` has the new files, and `old_paths` are those of the entries."""
     index = json.dumps({"version": VERSION, **change._asdict()}).encode()
     add_member(archive, ZipInfo(_INDEX_MEMBER), iter([index]), len(index))
-    new_paths = {number: top / entry.name for number, entry in enumerate(change.entries) if entry.new is not None}
-    for number, path in sorted(new_paths.items(), key=lambda pair: pair[1].lstat().st_mtime_ns):
-        add_member(archive, ZipInfo(name_new_member(number)), iter_content(path), path.lstat().st_size)
+    for number, entry in enumerate(change.entries):
+        if entry.new is not None:
+            path = top / entry.name
+            add_member(archive, ZipInfo(name_new_member(number)), iter_content(path), path.lstat().st_size)
     for number, old_path in enumerate(old_paths):
         if old_path is not None and change.entries[number].new is not None:
             with open_content(old_path) as content:
@@ -157,6 +172,8 @@ def read_change_untrusted(archive: ZipFile) -> Change:
             list(map(require_safe_name, fields["removed_directories"])),
             list(map(str, fields["left_behind"])),
             int(fields["left_count"]),
+            list(map(_decode_time, fields.get("times", ()))),
+            {require_safe_name(name): mode & 0o1777 for name, mode in dict(fields.get("directory_modes", ())).items()},
         )
     except (KeyError, TypeError, ValueError, OverflowError, RecursionError):
         raise BadMessage("its index is malformed") from None
@@ -177,6 +194,13 @@ def require_safe_name(name: object) -> str:
 def _decode_entry(value: Any) -> Entry:
     name, old, new, is_ignored = value
     return Entry(require_safe_name(name), decode_version(old), decode_version(new), bool(is_ignored))
+
+
+def _decode_time(value: Any) -> Time:
+    name, id_, ns = value
+    if ns is not None and (type(ns) is not int or ns.bit_length() > 63):
+        raise ValueError("not a time")
+    return Time(require_safe_name(name), str(id_), ns)
 
 
 def decode_version(value: Any) -> Version | None:

@@ -56,7 +56,7 @@ def _list_remedies(
         return ["write them to a directory in the project, and name that with --output"]
     remedies: list[str] = []
     directories = dict.fromkeys(file.shown.partition("/")[0] for file in files)
-    are_plain = all(("/" in file.shown or file.path.is_dir()) and not file.path.is_symlink() for file in files)
+    are_plain = all(_is_in_directory(file, set_up) for file in files)
     fits = (_may_be_output(name, invocation, set_up, is_list=is_list) for name in directories)
     hides_input = any(input_name.startswith(f"{Path(invocation.directory, name)}/") for name in directories)
     if are_plain and len(directories) <= OPTIONS_MAX and all(fits) and not hides_input:
@@ -70,6 +70,12 @@ def _list_remedies(
         if len(patterns) <= INCLUSIONS_MAX and not any(is_in_git(Path(file.name)) for file in files):
             remedies.append(f"add {options.strip()}")
     return remedies or ["write them to a subdirectory, and name that with --output"]
+
+
+def _is_in_directory(file: LeftFile, set_up: SetUp) -> bool:
+    """Return whether `--output` could bring it back. That option leaves the mode of its own directory as it is."""
+    is_new_directory = file.path.is_dir() and file.name not in set_up.travelled
+    return ("/" in file.shown or is_new_directory) and not file.path.is_symlink()
 
 
 def _format_options(option: str, values: Iterable[str]) -> str:

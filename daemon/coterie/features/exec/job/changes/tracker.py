@@ -6,6 +6,7 @@ differs from the clean tree. Its old version is the submitted one, because only 
 
 import os
 import shutil
+import time
 from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -14,6 +15,7 @@ from zipfile import ZipFile
 from coterie.features.exec.changes.change import (
     Change,
     Entry,
+    Time,
     find_file,
     is_reserved,
     iter_content,
@@ -25,6 +27,8 @@ from coterie.features.exec.invocation import CHANGE_FILE, Invocation
 from coterie.formats.file_archive import FileEntry, Scan, escape_name, scan_outputs
 from coterie.sandbox.removal import remove_path
 from coterie.source.caches import is_cache
+from coterie.source.relative_paths import list_parents
+from coterie.system.file_clock import read_file_clock_ns
 from coterie.tries.clean_tree import CleanTree
 from coterie.tries.left_files import LeftFileFinder
 from coterie.tries.tree import Differences, Tree
@@ -57,6 +61,8 @@ class ChangeTracker:
         self._repository = JobRepository(top, storage) if invocation.has_repository else None
         self._submitted = CleanTree.copy(top, storage / "submitted").top
         self.clean = self._submitted
+        self._started_ns = read_file_clock_ns()
+        self._new_directory_mode = _read_mode(storage)
         outputs = (os.path.normpath(f"{invocation.directory}/{name}") for name in invocation.outputs)
         self._skipped = tuple(f"{name}/" for name in (*outputs, *[".git"] * invocation.has_repository))
         self._secrets: SecretFinder | None = None
@@ -91,7 +97,7 @@ class ChangeTracker:
                 if leak and not self._invocation.is_strict:  # it names no machine for which to seal the change
                     raise UserError(leak)
                 scan.entries.append(self._write(change, tree.top, item, directory / CHANGE_FILE))
-            else:
+            if not (change.entries or change.made_directories or change.removed_directories):
                 self._refuse_new_refs(tree.top)
         except (UserError, OSError) as error:
             scan.problems.append(escape_name(f"its change was not returned: {error}"))
@@ -140,6 +146,7 @@ class ChangeTracker:
             staying = {name for name in staying if self._finder.is_by_product(tree.top, name)}
         entries: list[Entry] = []
         left: list[str] = []
+        touched: list[str] = []
         for name in sorted(names):
             path = find_file(tree.top, name)
             is_special = path is None and os.path.exists(tree.top / name) and not os.path.isdir(tree.top / name)
@@ -149,10 +156,36 @@ class ChangeTracker:
                 entries.append(entry._replace(is_ignored=name in ignored))
             elif is_special:
                 left.append(name)
+            elif path is not None and self._is_touched(name, path, item):
+                touched.append(name)
         made = [name for name in differences.made_directories if name not in ignored or self._finder.is_included(name)]
         made = [name for name in made if not is_reserved(name) and not self._is_in_new_cache(tree.top, f"{name}/")]
         removed = [name for name in differences.removed_directories if not is_reserved(name)]
-        return Change(entries, made, removed), left
+        times = self._list_times(tree.top, entries, touched)
+        new_directories = {*made, *list_parents([*made, *(entry.name for entry in entries)])}
+        modes = self._find_directory_modes(tree.top, differences.changed_directories, new_directories)
+        return Change(entries, made, removed, times=times, directory_modes=modes), left
+
+    def _is_touched(self, name: str, path: Path, item: ItemInput | None) -> bool:
+        """A branch has no times."""
+        clean = _find_input(name, item) or find_file(self.clean, name)
+        return self._invocation.is_applied and clean is not None and _read_time(clean) != _read_time(path)
+
+    def _list_times(self, top: Path, entries: list[Entry], touched: list[str]) -> list[Time]:
+        versions = {entry.name: entry.new for entry in entries} | {name: read_version(top / name) for name in touched}
+        dated = sorted((_read_time(top / name), name, version.id) for name, version in versions.items() if version)
+        now_ns = time.time_ns()
+        return [Time(name, id_, None if self._started_ns <= ns <= now_ns else ns) for ns, name, id_ in dated]
+
+    def _find_directory_modes(self, top: Path, changed: list[str], new: set[str]) -> dict[str, int]:
+        """Only the `new` directories come back. Those with the default mode get the user's default."""
+        modes: dict[str, int] = {}
+        for name in changed if self._invocation.is_applied else ():
+            mode = _read_mode(top / name)
+            has_travelled = (self._submitted / name).is_dir()
+            if not is_reserved(name) and (has_travelled or (name in new and mode != self._new_directory_mode)):
+                modes[name] = mode
+        return modes
 
     def _is_deleted(self, top: Path, name: str, item: ItemInput | None) -> bool:
         if find_file(top, name) is not None or is_reserved(name):
@@ -205,6 +238,14 @@ class ChangeTracker:
         if count <= 0:
             return ""
         return escape_name(f"it adds the secret {secret} to {max(added, key=lambda name: added[name][secret])}")
+
+
+def _read_time(path: Path) -> int:
+    return path.lstat().st_mtime_ns
+
+
+def _read_mode(path: Path) -> int:
+    return path.lstat().st_mode & 0o1777
 
 
 def _find_input(name: str, item: ItemInput | None) -> Path | None:

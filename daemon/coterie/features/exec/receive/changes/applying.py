@@ -2,12 +2,21 @@
 
 import hashlib
 import os
+import stat
 from contextlib import nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from zipfile import ZipFile
 
-from coterie.features.exec.changes.change import Change, Entry, Version, find_file, name_new_member, read_version
+from coterie.features.exec.changes.change import (
+    Change,
+    Entry,
+    Version,
+    find_file,
+    has_content,
+    name_new_member,
+    read_version,
+)
 from coterie.features.exec.changes.target import ChangeTarget
 from coterie.features.exec.local.file_digests import hash_content, hash_path
 from coterie.features.exec.receive.changes.received import NoteEdits
@@ -17,6 +26,7 @@ from coterie.features.items.done_record import Edit
 from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.source.data_directories import DataDirectories
 from coterie.system.directories import open_directory, require_distinct_names
+from coterie.system.file_clock import read_file_clock_ns
 from coterie_protocols.errors import UserError
 
 
@@ -63,6 +73,7 @@ class WorkingTree:
         if updates:
             self._update(archive, updates)
         self._update_directories(change)
+        self._update_times(change)
         for entry in change.entries:
             self._owners.setdefault(entry.name, owner)
         with self._record.open("a") as record:
@@ -95,10 +106,8 @@ class WorkingTree:
         return Entry(entry.name, local, new)
 
     def _update(self, archive: ZipFile, updates: dict[int, Entry]) -> None:
-        ages = {name: position for position, name in enumerate(archive.namelist())}
         with Transaction.begin(self._root) as transaction:
-            for number in sorted(updates, key=lambda number: ages.get(name_new_member(number), 0)):
-                entry = updates[number]
+            for number, entry in updates.items():
                 with archive.open(name_new_member(number)) if entry.new else nullcontext() as content:
                     transaction.add(entry, content)
             for entry in updates.values():
@@ -115,6 +124,20 @@ class WorkingTree:
         for name in change.made_directories:
             with suppress(OSError), open_directory(self._root, name.split("/"), creates=True):
                 pass
+        for name, mode in change.directory_modes.items():
+            if self._data_dirs.contains(f"{name}/"):
+                raise UserError(f"{name} is in a daemon's data directory")
+            with suppress(FileNotFoundError), open_directory(self._root, name.split("/")) as directory:
+                os.fchmod(directory, mode | stat.S_IRWXU | os.fstat(directory).st_mode & stat.S_ISGID)
+
+    def _update_times(self, change: Change) -> None:
+        """Each file gets a later time than those before it, because `make` compares them."""
+        written = {entry.name for entry in change.entries}
+        for order, (name, id_, ns) in enumerate(change.times, start=read_file_clock_ns()):
+            path = find_file(self._root, name)
+            if path is not None and (name in written or has_content(path, id_)):
+                time_ns = order if ns is None else ns
+                os.utime(path, ns=(time_ns, time_ns), follow_symlinks=False)
 
 
 def _changes_mode(entry: Entry) -> bool:

@@ -24,6 +24,7 @@ from coterie.features.exec.changes.change import (
     Version,
     decode_version,
     find_file,
+    has_content,
     read_version,
     require_safe_name,
 )
@@ -61,7 +62,6 @@ class Transaction:
         self._root = root
         self._directory = root / JOURNAL_DIR
         self._entries: list[Entry] = []
-        self._newest_ns = 0
 
     @classmethod
     @contextmanager
@@ -76,16 +76,11 @@ class Transaction:
             _roll_back(root)
 
     def add(self, entry: Entry, content: IO[bytes] | None) -> None:
-        """`entry.old` must be exactly what the project has.
-
-        Each file gets the current time, and a later one than those added before it, because `make` compares them.
-        """
+        """`entry.old` must be exactly what the project has."""
         staged = self._directory / f"new-{len(self._entries)}"
         if entry.new is not None:
             assert content is not None, "a new file has content"
             _stage(staged, entry.new, content)
-            self._newest_ns = max(staged.lstat().st_mtime_ns, self._newest_ns + 1)
-            os.utime(staged, ns=(self._newest_ns, self._newest_ns), follow_symlinks=False)
         self._entries.append(entry)
 
     def commit(self) -> None:
@@ -118,8 +113,7 @@ def _stage(path: Path, version: Version, content: IO[bytes]) -> None:
     else:
         with path.open("xb") as file:
             shutil.copyfileobj(content, file)
-    staged = read_version(path)
-    if staged is None or staged.id != version.id:
+    if not has_content(path, version.id):
         raise BadMessage("a file's content is damaged")
     if not version.is_link:
         path.chmod(version.mode & 0o777)
@@ -172,16 +166,9 @@ def _undo(root: Path, steps: Sequence[_Step]) -> None:
     for number, step in enumerate(steps):
         staged = directory / f"new-{number}"
         path = find_file(root, step.name)
-        is_placed = step.new is not None and not os.path.lexists(staged)
-        if is_placed and path is not None and _has_content(path, step.new):
+        if step.new and path and not os.path.lexists(staged) and has_content(path, step.new.id):
             path.rename(staged)
     for number, step in enumerate(steps):
         if os.path.lexists(directory / f"old-{number}"):
             with suppress(_Obstructed):
                 _place(directory / f"old-{number}", root, step.name)
-
-
-def _has_content(path: Path, version: Version | None) -> bool:
-    """A file system such as FAT has not kept the mode."""
-    actual = read_version(path)
-    return actual is not None and version is not None and actual.id == version.id
