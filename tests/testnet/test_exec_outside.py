@@ -1,6 +1,7 @@
 """A job neither reads the submitter's project nor loses what it writes outside its copy, on real daemons."""
 
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -168,6 +169,14 @@ def test_a_map_that_writes_outside_the_project_raises(machine, directory, messag
     result = machine.map("write", directory)
     assert result.returncode == 1, result.stderr
     assert message in result.stderr
+
+
+@pytest.mark.parametrize("options", [(), ("--each", "list")], ids=["command", "list"])
+@pytest.mark.parametrize("script", ["echo 1 >/etc/result", "cp list /usr/local/share/"])
+def test_a_named_result_in_a_system_directory_is_not_lost(machine, script, options) -> None:
+    result = machine.exec(script, *options)
+    assert result.returncode in (1, 2, 73), result.stderr
+    assert COMMAND_HINT in result.stderr or re.search(r"do not come back: /\S+(result|list)\n", result.stderr)
 
 
 def test_an_item_that_writes_beside_the_project_fails(machine) -> None:

@@ -39,7 +39,7 @@ class OutsideWrites:
                 continue
             for name in sorted(set(os.listdir(directory)) - known):
                 path = os.path.join(directory, name)
-                if not name.startswith(".") and not _is_packaged(path):
+                if not name.startswith(".") and not is_packaged(path):
                     return f"{path} was created, and would be lost"
                 known.add(name)
         return ""
@@ -56,7 +56,7 @@ class OutsideWrites:
         return False
 
 
-def _is_packaged(path: str) -> bool:
+def is_packaged(path: str) -> bool:
     try:
         return subprocess.run(["dpkg-query", "--search", path], capture_output=True, check=False).returncode == 0
     except FileNotFoundError:

@@ -8,9 +8,11 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from coterie.generated.outside_writes import is_packaged
 from coterie.source.walker import walk
+from coterie.system.file_clock import read_file_clock_ns
 from coterie.tries.place import Place
-from coterie.tries.private_tmp import is_in_private_tmp
+from coterie.tries.private_paths import PRIVATE_PREFIX, is_private
 from coterie.tries.set_up import SetUp
 from coterie.tries.tree import BYTECODE_DIR, Tree, iter_ancestry, read_content
 
@@ -20,8 +22,8 @@ if TYPE_CHECKING:
 NAMES_MAX: Final = 5
 NAME_CHARS_MAX: Final = 200
 _BY_PRODUCT: Final = re.compile(rf"\..*|{BYTECODE_DIR}|node_modules|.*\.egg-info", re.DOTALL)
-_TOP_OF_PATH: Final = re.compile(r"(~/|/var/tmp/|/tmp/|(\.\./)*)[^/]*")
-_TEMPORARY_PATH: Final = re.compile(r"""(?<![\w./~$}-])(?:-\w+)?((?:/var)?/tmp/[^\s'"`;|&<>(),]+)""")
+_TOP_OF_PATH: Final = re.compile(rf"(~/|{PRIVATE_PREFIX}|(\.\./)*)[^/]*")
+_PRIVATE_PATH: Final = re.compile(rf"""(?<![\w./~$}}-])(?:-\w+)?({PRIVATE_PREFIX}[^\s'"`;|&<>(),]+)""")
 
 
 class Rules(NamedTuple):
@@ -76,6 +78,7 @@ class LeftFileFinder:
 
     def __init__(self, set_up: SetUp, home: Path, rules: Rules) -> None:
         self._set_up = set_up
+        self._started_ns = read_file_clock_ns()
         self._home = home
         self._rules = rules
         self._covered = set(rules.covered)
@@ -87,14 +90,14 @@ class LeftFileFinder:
         names = (name for name in os.listdir(self._home) if name not in self._home_directories)
         return {name: read_stamp(self._home / name) for name in names if not _BY_PRODUCT.fullmatch(name)}
 
-    def stamp_temporary_files(self, arguments: Iterable[str]) -> dict[str, Stamp | None]:
-        """Call it before a try, for the files in the job's own /tmp that its arguments name."""
+    def stamp_named_files(self, arguments: Iterable[str]) -> dict[str, Stamp | None]:
+        """Call it before a try, for the files in the job's own /tmp, /usr and /etc that its arguments name."""
         paths: set[str] = set()
         for argument in arguments:
-            if "/tmp/" in argument:
-                paths.update(_TEMPORARY_PATH.findall(argument), (argument, argument.partition("=")[2]))
+            if re.search(PRIVATE_PREFIX, argument):
+                paths.update(_PRIVATE_PATH.findall(argument), (argument, argument.partition("=")[2]))
         paths = {os.path.normpath(path) for path in paths if path.startswith("/")}
-        return {path: read_stamp(path) for path in paths if is_in_private_tmp(path)}
+        return {path: read_stamp(path) for path in paths if is_private(path)}
 
     def list_changed(self, tree: Tree) -> list[str]:
         """Return the names that differ from the clean tree, and that no rule for whole directories exempts."""
@@ -112,7 +115,7 @@ class LeftFileFinder:
                 return True
         return False
 
-    def find(self, place: Place, changed: Iterable[str], temporary_files: dict[str, Stamp | None]) -> Left:
+    def find(self, place: Place, changed: Iterable[str], named_files: dict[str, Stamp | None]) -> Left:
         """`changed` are the names in the tree that do not come back."""
         top = place.tree.top
         files = [
@@ -125,9 +128,10 @@ class LeftFileFinder:
             files += _iter_outside(self._home / name, f"~/{name}", f"_home/{name}")
         if not self._rules.is_strict:  # the list goes on, and its later items have not written these
             self._home_files = home_files
-        for path, stamp in temporary_files.items():
-            if read_stamp(path) not in (stamp, None):
-                files += _iter_outside(Path(path), path, f"_{path[1:]}")
+        for path, stamp in named_files.items():
+            if read_stamp(path) not in (stamp, None) and not is_packaged(path):
+                below = _iter_outside(Path(path), path, f"_{path[1:]}")
+                files += (file for file in below if file.path.lstat().st_ctime_ns >= self._started_ns)
         for neighbor in place.list_neighbors():
             names = self._show(f"../{neighbor.name}"), f"_parent/{neighbor.name}"
             files += list(_iter_outside(neighbor, *names)) or _list_if_result(neighbor, *names)

@@ -24,7 +24,7 @@ from coterie.tries.mounts import bind, gain_mounts
 from coterie.tries.open_watch import OpenWatch
 from coterie.tries.overlay_tree import OverlayTree
 from coterie.tries.place import TEMPORARY_NAME, Place
-from coterie.tries.private_tmp import is_in_private_tmp
+from coterie.tries.private_paths import has_own_mounts
 from coterie.tries.processes import TryProcesses
 from coterie.tries.set_up import SetUp, has_container_engine_started
 from coterie.tries.tree import Content, Differences, Tree
@@ -75,7 +75,7 @@ class Trees:
 
     def _choose(self, best: Separation) -> Separation:
         has_outside_user = self._set_up.has_outside_user
-        if best is Separation.MOUNTS and not has_outside_user and is_in_private_tmp("/tmp") and self._try_mounts():
+        if best is Separation.MOUNTS and not has_outside_user and has_own_mounts() and self._try_mounts():
             return Separation.MOUNTS
         if best is Separation.COPIES or self._needs.has_own_files or self._needs.is_serial:
             return Separation.COPIES

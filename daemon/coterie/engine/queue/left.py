@@ -22,7 +22,7 @@ from coterie.tries.write_watch import EVERYTHING, WriteWatch
 
 PATTERNS_MAX: Final = 5
 NamedFiles = dict[str, Stamp | None]
-"""The files in the job's own /tmp that a try's arguments name, as they were before it."""
+"""The files in the job's own /tmp, /usr and /etc that a try's arguments name, as they were before it."""
 
 
 class TreeWrites:
@@ -115,10 +115,10 @@ class LeftFiles:
         """Accept what the first imports have put into the home directory."""
         self._watch.add(self._home, "")
         self._finder = LeftFileFinder(self._set_up, Path(self._home), self.rules)
-        self._named = list(self._finder.stamp_temporary_files([self._arguments]))
+        self._named = list(self._finder.stamp_named_files([self._arguments]))
 
     def stamp_named_files(self, item: str) -> NamedFiles:
-        return self._finder.stamp_temporary_files([item, *self._named]) if self._named or "/tmp/" in item else {}
+        return self._finder.stamp_named_files([item, *self._named])
 
     def may_have_changes(self, writes: TreeWrites) -> bool:
         """This is quick, and any thread may call it. A new directory in the home has no watch, and stays suspect."""

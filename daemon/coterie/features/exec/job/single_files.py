@@ -29,7 +29,7 @@ class SingleFiles:
         self.place = Place(self._create_tree(temporary), temporary / TEMPORARY_NAME, TryProcesses())
         self.place.empty_temporary()
         named = (*self._invocation.arguments, *self._invocation.env.values())
-        self._temporary_files = self._checkout.finder.stamp_temporary_files(named)
+        self._named_files = self._checkout.finder.stamp_named_files(named)
 
     def _create_tree(self, temporary: Path) -> CleanTree:
         set_up, _, tracker = self._checkout
@@ -56,7 +56,7 @@ class SingleFiles:
             scan, changed = tracker.collect(self.place.tree)
         else:
             changed = finder.list_changed(self.place.tree) if has_succeeded else []
-        left = finder.find(self.place, changed, self._temporary_files) if has_succeeded else None
+        left = finder.find(self.place, changed, self._named_files) if has_succeeded else None
         if left is None or not left.files:
             return scan, None, LeftReport()
         from coterie.formats.file_archive import Scan  # slow to import

@@ -37,7 +37,7 @@ class ItemFiles:
         self._is_used = False
         self._changed_inputs: list[str] = []
         self._seen_inputs: set[str] = set()
-        self._temporary_files: dict[str, Stamp | None] = {}
+        self._named_files: dict[str, Stamp | None] = {}
 
     def reset(self) -> None:
         """Call it before each try, or before each group, whose tries share their files."""
@@ -45,7 +45,7 @@ class ItemFiles:
         self._is_used = False
         self._changed_inputs = []
         self._seen_inputs = set()
-        self._temporary_files = {}
+        self._named_files = {}
 
     def place_input(self, item: Item, chunks: Iterable[bytes]) -> None:
         if item.file is None:
@@ -87,7 +87,7 @@ class ItemFiles:
             self.place.empty_temporary()
         self._is_used = True
         named = (*arguments, *self._invocation.env.values())
-        self._temporary_files = self._checkout.finder.stamp_temporary_files(named) | self._temporary_files
+        self._named_files = self._checkout.finder.stamp_named_files(named) | self._named_files
         for argument in varying if self._outputs else ():
             for path in (argument, argument.partition("=")[2]):
                 parent = Path(os.path.normpath(self.directory / os.path.dirname(path)))
@@ -108,7 +108,7 @@ class ItemFiles:
             )
         if not has_succeeded:
             return scan, LeftReport()
-        left = finder.find(self.place, changed, self._temporary_files)
+        left = finder.find(self.place, changed, self._named_files)
         return scan, keep(left, scan, self._invocation, set_up, is_list=True, input_name=self._input)
 
     def _list_changed(self) -> set[str]:
