@@ -107,6 +107,7 @@ _MAKE_DATA = "mkdir empty; ln -s north.csv data/latest; tar cf docs.tar docs; gz
 DATA_GIT = Project(_DATA, "*.log *.gz *.db out/* !.gitkeep", _MAKE_DATA)
 DATA_PLAIN = Project(_DATA, script=_MAKE_DATA)
 EDITED = Project(_DATA, "*.log", "git tag v1; echo more >>README.md; echo new >notes.txt")
+VERSIONED = Project({"Makefile": "version:\n\techo version $(shell git tag)\n"}, "", "git tag v1")
 
 _MAKE_DATABASE = "sqlite3 db/shop.db 'pragma journal_mode={}; create table sales(n); insert into sales values (1)'"
 DATABASE_GIT = Project({"db/schema.sql": "create table sales(n);\n"}, "*.db", _MAKE_DATABASE.format("delete"))
@@ -142,6 +143,8 @@ CASES = {
     "git-log": Case(EDITED, "git log --format=%s -- {}", "README.md docs", "--apply"),
     "git-diff": Case(EDITED, "git diff {}", "--stat --name-only", "--apply"),
     "git-pipeline": Case(EDITED, """sh -c 'git ls-files "$1" | wc -l' sh {}""", "docs data", "--apply"),
+    "git-in-makefile": Case(VERSIONED, "make -s {}", "version", "--apply"),
+    "git-own-repository": Case(EDITED, """sh -c 'cd "$(mktemp -d)" && git init -q && git "$1"' sh {}""", "ls-files"),
     "git-without-repository": Case(EDITED, "git diff --no-index --stat README.md {}", "README.md"),
     "tar-lists": Case(DATA_GIT, "tar tf {}", "docs.tar"),
     "tar-creates": Case(
@@ -206,6 +209,7 @@ CASES = {
     "move": Case(DATA_PLAIN, "mv {} empty/", LOGS, "--output", "--apply", between="mv empty/* logs/"),
     "remove": Case(DATA_PLAIN, "rm -rf {}", "logs empty", "--apply"),
     "chmod": Case(DATA_GIT, "chmod +x {}", "bin/errors.sh bin/total.awk", "--output", "--apply"),
+    "chmod-directory": Case(DATA_GIT, "chmod 700 {}", "docs bin", "--apply"),
     "link": Case(DATA_GIT, "ln -sf {} docs/index.md", "guide.md", "--apply"),
     "mkdir": Case(DATA_PLAIN, "mkdir -p reports/{}", "2026 2027", "--output"),
     "mkdir-once": Case(

@@ -73,7 +73,11 @@ class Copy:
     def describe(self) -> dict[str, object]:
         patterns = (*NEED_NOT_RETURN, *self.case.by_products.split())
         files = describe_tree(self.top).items()
-        return {name: file for name, file in files if name in self.case.project.files or not matches(name, patterns)}
+        return {
+            name: (file, (self.top / name).lstat().st_mode)
+            for name, file in files
+            if name in self.case.project.files or not matches(name, patterns)
+        }
 
     def run_at_home(self, commands: list[list[str]]) -> Result:
         directory = self.top / self.case.directory
@@ -99,7 +103,7 @@ def matches(name: str, patterns) -> bool:
 
 def read_advice(result: Result, case: Case) -> list[str]:
     """Return the first options that the hint offers, or its last ones if the error names only by-products."""
-    hints = "\n".join(re.findall(r"^hint: .*", result.stderr, re.MULTILINE))
+    hints = "\n".join(re.findall(r"^(?:hint|.* failed on \w+): .*", result.stderr, re.MULTILINE))
     offers = re.findall(r"\badd (--.*?)(?:[,;] |$)", hints, re.MULTILINE)
     if not offers:
         return []

@@ -38,7 +38,7 @@ _LITERAL: Final = re.compile(
     re.DOTALL,
 )
 """Comments and strings, as most scripting languages write them."""
-_FIELD: Final = re.compile(r"[$#]?\{|\$[\w(@]|%[\d.]*[sd(]")
+FIELD: Final = re.compile(r"[$#]?\{|\$[\w(@]|%[\d.]*[sd(]")
 _OPTION: Final = re.compile(r"-\w|@|file://")
 
 
@@ -65,10 +65,14 @@ def find_in_command(arguments: Iterable[str], shell_scripts: Iterable[str] = ())
             yield from find_in_script(path)
 
 
+def read_script(path: str) -> str:
+    with open(path, "rb") as file:
+        return os.fsdecode(file.read(SCRIPT_BYTES_MAX))
+
+
 def find_in_script(path: str) -> Iterator[Mention]:
     """Yield the string literals, which in a shell's script are all words. Raise OSError."""
-    with open(path, "rb") as file:
-        text = os.fsdecode(file.read(SCRIPT_BYTES_MAX))
+    text = read_script(path)
     shebang = re.findall(r"\w+", text.partition("\n")[0]) if text.startswith("#!") else []
     if path.endswith((".sh", ".bash")) or any(map(_SHELL.fullmatch, shebang)):
         for word in _split_shell(text):
@@ -90,7 +94,7 @@ def _find_in_word(word: str, script: str) -> Iterator[Mention]:
 
 def _build_mention(text: str, script: str) -> Mention:
     """Of a template such as `rows/{name}.csv`, only the directory is known. `.*` and `*/*` are rarely about files."""
-    if field := _FIELD.search(text):
+    if field := FIELD.search(text):
         text = text[: text.rfind("/", 0, field.start()) + 1]
     has_name = any(map(str.isalnum, re.sub(r"\[.*?\]", "", text)))
     return Mention(text, script, is_pattern=has_name and glob.escape(text) != text)

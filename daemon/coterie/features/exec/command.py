@@ -181,7 +181,7 @@ def exec_command(
     from coterie.features.exec.receive.outcome import DeliveryOptions
     from coterie.features.exec.session import Session
 
-    options = Options.parse({**values, "failed": failed, "is_detached": detach})
+    options = Options.parse({**values, "failed": failed, "force": force, "is_detached": detach})
     if resume is None:
         options.check()
     elif any(value for name, value in values.items() if name not in ("outputs", "apply", "branch", "done")):

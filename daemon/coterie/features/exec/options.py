@@ -103,6 +103,7 @@ class Options:
     stale: str | None = None
     first: int | None = None
     dry_run: bool = False
+    force: bool = False
     is_detached: bool = False
 
     @classmethod

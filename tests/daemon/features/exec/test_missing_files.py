@@ -109,9 +109,6 @@ def test_a_named_file_must_be_included_or_excluded(capsys, command: str, include
         "--each-file rows/a.csv sh count.sh",
         "--each-file 'src/*.c' --output out cp {} out/",
         "--exclude '*.csv' python3 total.py",
-        "--exclude .git git log",
-        "git -C other log",
-        "sh -c 'git clone url other && cd other && git log'",
         "--output rows --include rows/a.csv cat rows/a.csv",
         "--on has-0.8 --exclude ../shared cat ../shared/a",
     ],
@@ -125,7 +122,6 @@ def test_a_command_that_lacks_nothing_is_submitted(capsys, command: str) -> None
     ("command", "advice"),
     [
         ("cat .env", "add --secret-file .env"),
-        ("sh -c 'echo \"$(git describe)\"'", "add --apply"),
         ("--include absent true", "check the pattern"),
         ("--apply --each-file 'src/*.c' --output rows --include rows/a.csv true", "check the pattern"),
         ("cat ../shared/a", "--exclude ../shared/a"),

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, Self
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.capture import Capture
 from coterie.features.exec.job.error_lines import ErrorLines, write_log
+from coterie.features.exec.job.repository_probe import PROBLEM, RepositoryProbe
 from coterie.features.exec.job.running_command import LINGER_S, Copy, RunningCommand
 from coterie.generated.outside_writes import COMMAND_HINT, OutsideWrites
 from coterie.sandbox.processes.process_table import is_group_alive, try_signal
@@ -99,7 +100,7 @@ class Launcher:
     def _stop(self, *_: object) -> None:
         self.is_stopping = True
 
-    def set_up(self) -> SetUp:
+    def set_up(self, temporary: Path) -> SetUp:
         set_up = SetUp(self._top)
         self.may_know_path = bool(self.invocation.setup)
         if self.invocation.has_requirements:
@@ -107,17 +108,24 @@ class Launcher:
 
             with enter_environment(self._top, self.directory, self.invocation.setup) as is_local:
                 self.may_know_path |= is_local
-                self._run_setup()
+                self._run_setup(temporary)
         else:
-            self._run_setup()
+            self._run_setup(temporary)
         self._outside = OutsideWrites()
         if self.invocation.has_set_up:
             set_up.finish()
         return set_up
 
-    def _run_setup(self) -> None:
+    def _run_setup(self, temporary: Path) -> None:
         setup = self.invocation.setup
-        if setup and (code := subprocess.call(["sh", "-c", setup], cwd=self.directory, stderr=subprocess.STDOUT)):
+        if not setup:
+            return
+        probe = RepositoryProbe(self.invocation, temporary)
+        variables = os.environ | probe.variables
+        code = subprocess.call(["sh", "-c", setup], cwd=self.directory, env=variables, stderr=subprocess.STDOUT)
+        if probe.has_git_failed():
+            raise UserError(f"in --setup, {PROBLEM}", probe.advice)
+        if code:
             raise UserError(f"the --setup command failed with exit code {code}")
 
     def run(
@@ -143,7 +151,8 @@ class Launcher:
                 finally:
                     process.kill()  # after an error, such as a full disk, it would wait for its pipe forever
             ended = self._check_outside_writes(ended, surroundings.place, errors)
-            return self._end_processes(ended, process.pid, surroundings.place, errors)
+            ended = self._end_processes(ended, process.pid, surroundings.place, errors)
+            return self._check_git(ended, surroundings.place, errors)
         finally:
             os.close(read_end)
 
@@ -158,6 +167,12 @@ class Launcher:
             errors.write_message(f"{problem}: {COMMAND_HINT}")
             return Exit(1, f"{problem}: {COMMAND_HINT}")
         return ended
+
+    def _check_git(self, ended: Exit, place: Place | None, errors: ErrorLines) -> Exit:
+        if place is None or not (probe := RepositoryProbe(self.invocation, place.temporary)).has_git_failed():
+            return ended
+        errors.write_message(f"error: {PROBLEM}\nhint: {probe.advice}")
+        return ended._replace(code=ended.code or 1, cause=f"{PROBLEM}; {probe.advice}", is_own_code=False)
 
     def _end_processes(self, ended: Exit, leader: int, place: Place | None, errors: ErrorLines) -> Exit:
         """One that outlived the command could write while its files are packed, or into those of the next try."""
@@ -187,6 +202,7 @@ class Launcher:
         if (place := surroundings.place) is not None:
             directory = place.tree.top / self.invocation.directory
             variables |= {"PWD": str(directory), "GITHUB_WORKSPACE": str(place.tree.top), **place.variables}
+            variables |= RepositoryProbe(self.invocation, place.temporary).variables
             variables |= self.invocation.env
         with stdin.open("rb", buffering=0) as file:
             return subprocess.Popen(

@@ -3,25 +3,17 @@
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from itertools import chain, pairwise
-from typing import Final
+from itertools import chain
 
 from coterie.features.exec.options import Options
 from coterie.features.exec.placeholders import ItemKind, Template, find_shell_scripts
+from coterie.features.exec.send.appends import refuse_appends
 from coterie.features.exec.send.items import Items
 from coterie.features.exec.send.output_paths import refuse_output_path
 from coterie.features.exec.send.tree import LocalTree
 from coterie.source.mentions import Mention, find_in_command, list_values
 from coterie.source.missing_files import MissingFiles
-from coterie_protocols.errors import UserError
 from coterie_protocols.names import VOLUME_LABEL_PREFIX
-
-_GIT_READERS: Final = frozenset(
-    {"archive", "blame", "branch", "describe", "diff", "grep", "log", "ls-files", "ls-tree", "rev-list", "rev-parse"}
-    | {"shortlog", "show", "status", "tag"}
-)
-_OTHER_REPOSITORY: Final = ("clone", "init", "--no-index")
-"""A command with one of these words makes its own repository, or needs none."""
 
 
 def list_mentions(arguments: Sequence[str]) -> list[Mention]:
@@ -39,7 +31,7 @@ def refuse_missing_files(
     mentions = list_mentions(template.arguments)
     for mention in mentions:
         refuse_output_path(mention.text, options.outputs, mention.script)
-    _refuse_missing_repository(options, tree, mentions)
+    refuse_appends(options, {mention.script for mention in mentions if mention.script}, len(items))
     if options.setup and tree.unbranched:  # the set-up may create any other file that it names
         named = find_in_command((), [options.setup])
         mentions += (mention for mention in named if _is_untracked(tree, mention.text))
@@ -53,20 +45,6 @@ def refuse_missing_files(
 
 def _is_untracked(tree: LocalTree, path: str) -> bool:
     return os.path.isfile(path) and os.path.relpath(path, tree.root) in tree.unbranched
-
-
-def _refuse_missing_repository(options: Options, tree: LocalTree, mentions: Sequence[Mention]) -> None:
-    """Git would fail in the job, but a pipeline or `$(git describe)` would go on without its output."""
-    if options.change_option or tree.is_excluded(".git") or not os.path.exists(tree.root / ".git"):
-        return
-    uses = [second for first, second in pairwise(mentions) if first.text == "git" and second.text in _GIT_READERS]
-    words = {*(mention.text for mention in mentions), *(options.setup or "").split()}
-    if uses and words.isdisjoint(_OTHER_REPOSITORY):
-        raise UserError(
-            f"{uses[0].script or 'the command'} runs `git {uses[0].text}`, but the repository does not travel",
-            "add --apply, which sends its history to every machine; "
-            f"if that is not needed, add --exclude {tree.to_item('.git')}",
-        )
 
 
 def _list_covered(options: Options) -> Iterator[str]:

@@ -249,6 +249,7 @@ class Submission:
             has_requirements=options.requirements is not None,
             has_changes=bool(options.change_option),
             has_repository=self._has_repository,
+            lacks_repository=not self._has_repository and self._tree.has_wanted_repository(),
             has_baseline=self._output_seed is not None,
             has_output_seed=bool(self._output_seed and self._output_seed.members),
             is_state_named=bool(options.state and options.name),
