@@ -14,7 +14,8 @@ from coterie.features.exec.local.records import Destination
 from coterie.features.exec.options import Options
 from coterie.features.exec.receive.outcome import DeliveryOptions
 from coterie.features.exec.repetition.selection import Repetition
-from coterie.features.exec.send.submission import Submission
+from coterie.features.exec.send.list_submission import ListSubmission
+from coterie.features.exec.send.single_submission import SingleSubmission
 
 Machines = Sequence[tuple[str, str]]
 """The release and the state of each machine."""
@@ -73,7 +74,8 @@ class Submitted:
         options.check()
         self._client = FakeClient(machines)
         with DoneFile.open(options.done) if options.done else nullcontext() as done:
-            submission = Submission(self._client, options, Path(".."), done)
+            kind = ListSubmission if options.has_items else SingleSubmission
+            submission = kind(self._client, options, Path(".."), done)
             if done is not None:
                 delivery = DeliveryOptions(Destination(os.getcwd(), options.outputs), False, None, done=done)
                 Repetition(self._client, options, submission, delivery, Path("..")).select()

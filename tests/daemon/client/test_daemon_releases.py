@@ -54,6 +54,13 @@ def test_a_command_sends_nothing_to_an_old_daemon(old_daemon, capsys, command: s
     assert old_daemon.paths == ["/v1/health", "/v1/status"]
 
 
+@pytest.mark.parametrize("command", ["exec true", "output"])
+def test_a_daemon_that_could_not_read_the_results_is_refused(old_daemon, capsys, command: str) -> None:
+    old_daemon.version = "0.7.0"
+    assert run(old_daemon, command) == 2
+    assert "needs a daemon with release 0.8.0 or later" in capsys.readouterr().err
+
+
 @pytest.mark.parametrize("command", ["down", "peer drain"])
 def test_an_old_daemon_can_be_replaced(old_daemon, monkeypatch, command: str) -> None:
     monkeypatch.setattr("coterie.cli.admin.up.wait_for_exit", lambda pid: None)

@@ -5,6 +5,7 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.output import print_json, print_message, print_text
+from coterie.features.exec.send.list_submission import ListSubmission
 from coterie.features.exec.send.submission import Submission
 from coterie.formats.file_archive import escape_name
 from coterie.formats.humanize import format_binary_size, format_count
@@ -16,12 +17,12 @@ COMMANDS_SHOWN_MAX: Final = 10
 REASONS_SHOWN_MAX: Final = 10
 
 
-def print_dry_run(submission: Submission, review: "Review | None", *, has_items: bool, as_json: bool) -> None:
+def print_dry_run(submission: Submission, review: "Review | None" = None, *, as_json: bool) -> None:
     """Raise UserError or OSError as the submission would."""
     size = submission.measure()
     commands = submission.list_commands(COMMANDS_SHOWN_MAX)
     reasons = Counter(review.stale.values() if review else ())
-    total = len(submission.items) if has_items else 1
+    total = len(submission.items) if isinstance(submission, ListSubmission) else 1
     due = review.due_count if review else total
     done = review.done_count if review else 0
     if as_json:
@@ -30,7 +31,7 @@ def print_dry_run(submission: Submission, review: "Review | None", *, has_items:
         return
     for command in commands:
         print_text(shlex.join(command))
-    if has_items:
+    if isinstance(submission, ListSubmission):
         if (unshown := submission.item_count - len(commands)) > 0:
             print_message(f"and {unshown:,} more")
         print_message(f"{format_count(due, 'item')} due, {done:,} done, {reasons.total():,} stale")

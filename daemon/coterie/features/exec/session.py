@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from coterie.features.exec.changes.target import ChangeTarget
     from coterie.features.exec.documents import ExecRunDocument
     from coterie.features.exec.local.collection import Receipt
+    from coterie.features.exec.send.list_submission import ListSubmission
     from coterie.features.exec.send.submission import Submission
     from coterie.formats.documents import RunDocument
 
@@ -56,15 +57,27 @@ class Session:
     scratch: Path
 
     def start(self, options: Options) -> int:
-        from coterie.features.exec.send.submission import Submission
+        if options.has_items:
+            return self._start_list(options)
+        from coterie.features.exec.send.single_submission import SingleSubmission
 
-        done = self.delivery.done
-        if self.delivery.list_options and not options.has_items:
+        if self.delivery.list_options:
             problem = f"{self.delivery.list_options} cannot be used to wait for one command"
             raise UserError(problem, "add --each or --each-file, or omit it")
-        submission = Submission(self.client, options, self.scratch, done)
+        submission = SingleSubmission(self.client, options, self.scratch)
+        if options.dry_run:
+            from coterie.features.exec.dry_run import print_dry_run
+
+            print_dry_run(submission, as_json=self.as_json)
+            return 0
+        return self._submit(options, submission)
+
+    def _start_list(self, options: Options) -> int:
+        from coterie.features.exec.send.list_submission import ListSubmission
+
+        submission = ListSubmission(self.client, options, self.scratch, self.delivery.done)
         repetition = None
-        if done is not None:
+        if self.delivery.done is not None:
             from coterie.features.exec.repetition.selection import Repetition  # slow to import
 
             repetition = Repetition(self.client, options, submission, self.delivery, self.scratch)
@@ -72,9 +85,9 @@ class Session:
         if options.dry_run:
             from coterie.features.exec.dry_run import print_dry_run
 
-            print_dry_run(submission, review, has_items=options.has_items, as_json=self.as_json)
+            print_dry_run(submission, review, as_json=self.as_json)
             return 0
-        code = self._submit(options, submission)
+        code = self._submit_list(options, submission)
         if repetition is not None and not code:
             repetition.drop_outdated_chunks()
         return code
@@ -91,9 +104,9 @@ class Session:
             self.client, delivery.done, stdout, self.scratch, as_json=delivery.as_json, is_partial=is_partial
         )
 
-    def _submit(self, options: Options, submission: "Submission") -> int:
+    def _submit_list(self, options: Options, submission: "ListSubmission") -> int:
         done = self.delivery.done
-        if options.has_items and not submission.item_count:
+        if not submission.item_count:
             print_message(
                 f"{'all items are done' if submission.items else 'the list has no items'}, so nothing was started"
             )
@@ -102,6 +115,11 @@ class Session:
             return 1 if self.detach or options.cron else 0
         is_continued = done is not None and bool(done.record.results) and not submission.subset.pending
         numbers = (position + 1 for position in submission.subset.positions) if is_continued else None
+        return self._submit(options, submission, numbers)
+
+    def _submit(self, options: Options, submission: "Submission", numbers: Iterable[int] | None = None) -> int:
+        """If a list continues a record, only the branches with its items' `numbers` have to be free."""
+        done = self.delivery.done
         with _hold_project(self.delivery.change_target, numbers):
             show_status("packing and sending the files")
             request = submission.upload()

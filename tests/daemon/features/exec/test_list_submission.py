@@ -92,8 +92,3 @@ def test_an_input_that_changes_while_it_is_sent_is_refused(monkeypatch, options,
 def test_no_job_is_for_machines_of_0_7(command_line) -> None:
     jobs = Submitted(list(command_line), [("0.8", "self"), ("0.7", "alive")]).jobs
     assert all(FORMATS_LABEL in job["runs-on"] for job in jobs.values())
-
-
-def test_a_daemon_that_could_not_read_the_results_is_refused() -> None:
-    with pytest.raises(UserError, match=r"the daemon runs 0\.7"):
-        Submitted(list(EACH), [("0.7", "self"), ("0.8", "alive")])

@@ -17,8 +17,8 @@ from coterie.features.exec.receive.local_files import LocalFiles
 from coterie.features.exec.receive.outcome import DeliveryOptions
 from coterie.features.exec.repetition.interrupted import UndeliveredResults, find_interrupted_run, stop_run
 from coterie.features.exec.repetition.stale import StaleResults, describe_stale
+from coterie.features.exec.send.list_submission import ListSubmission
 from coterie.features.exec.send.lists.subset import Subset
-from coterie.features.exec.send.submission import Submission
 from coterie.features.items.done_record import SLOT_BYTES, DoneRecord, Result, compute_key
 from coterie.features.items.review import Review, adopt_results, explain_change
 from coterie.formats.humanize import format_count
@@ -30,7 +30,7 @@ class Repetition:
     """The methods raise UserError or OSError."""
 
     def __init__(
-        self, client: Client, options: Options, submission: Submission, delivery: DeliveryOptions, scratch: Path
+        self, client: Client, options: Options, submission: ListSubmission, delivery: DeliveryOptions, scratch: Path
     ) -> None:
         assert delivery.done is not None, "a repetition has a record"
         self._client = client

@@ -1,9 +1,11 @@
-"""Resolves `--on`, and counts the slots that can run items."""
+"""Resolves `--on`, and counts the machines and slots that can run a command."""
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from coterie.client.member_slots import count_member_slots
+from coterie.features.exec.options import Options
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import GIT_LABEL
 
@@ -11,13 +13,37 @@ if TYPE_CHECKING:
     from coterie.formats.documents import MemberDocument
 
 
-def require_current_daemon(members: "Sequence[MemberDocument]") -> None:
-    """Raise UserError if the daemon could not read the results of a new run."""
-    if any(member["state"] == "self" and member["version"] == "0.7" for member in members):
-        raise UserError("the daemon runs 0.7, which is older than this command", "upgrade it, or restart it")
+@dataclass(frozen=True, slots=True)
+class Machines:
+    """Those that could run a command, even if they are offline or paused."""
+
+    labels: Sequence[str]
+    count: int
+    slots: int
+    """At least 1, because an offline or paused machine can return."""
+    are_temporary: bool
+    """If all are, another machine must keep the results of a list."""
 
 
-def resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) -> list[str]:
+def select_machines(members: "Sequence[MemberDocument]", options: Options, *, needs_git: bool) -> Machines:
+    """Raise UserError if there are none."""
+    labels = _resolve_labels(members, options.on)
+    workers = list(filter(_is_worker, members))
+    matching = [member for member in workers if count_member_slots({**member, "state": "alive", "slots": 1}, labels)]
+    if not matching:
+        wish = f" matches --on {','.join(options.on)!r} and" if options.on else ""
+        raise UserError(f"no machine{wish} runs jobs", "for the machines and their labels, run: coterie peer list")
+    if needs_git:
+        matching = _select_with_git(matching)
+        labels.append(GIT_LABEL)
+    if options.has_items and _are_temporary(workers):
+        hint = "give a machine that stays a slot: coterie config set slots 1"
+        raise UserError("only temporary machines run jobs, and they cannot keep the results of a list", hint)
+    slots = sum(count_member_slots(member, labels) for member in matching)
+    return Machines(labels, len(matching), max(1, slots), _are_temporary(matching))
+
+
+def _resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) -> list[str]:
     """Replace a machine's name by its peer ID, unless some machine has it as a label. Raise UserError."""
     offered = {label.lower() for member in members for label in member["labels"]}
     labels: list[str] = []
@@ -29,20 +55,7 @@ def resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) ->
     return labels
 
 
-def select_machines(
-    members: "Sequence[MemberDocument]", labels: Sequence[str], texts: Sequence[str]
-) -> "list[MemberDocument]":
-    """Return those that could run a command, even if they are offline or paused. Raise UserError if there are none."""
-    workers = [member for member in members if "work" in member["roles"] and _may_get_slots(member)]
-    workers = [member for member in workers if not (member.get("is_temporary") and _is_away(member))]
-    matching = [member for member in workers if count_member_slots({**member, "state": "alive", "slots": 1}, labels)]
-    if not matching:
-        wish = f" matches --on {','.join(texts)!r} and" if texts else ""
-        raise UserError(f"no machine{wish} runs jobs", "for the machines and their labels, run: coterie peer list")
-    return matching
-
-
-def select_machines_with_git(machines: "Sequence[MemberDocument]") -> "list[MemberDocument]":
+def _select_with_git(machines: "Sequence[MemberDocument]") -> "list[MemberDocument]":
     """Raise UserError if there are none."""
     selected = [member for member in machines if GIT_LABEL in member["labels"]]
     if not selected:
@@ -51,20 +64,14 @@ def select_machines_with_git(machines: "Sequence[MemberDocument]") -> "list[Memb
     return selected
 
 
-def count_slots(machines: "Sequence[MemberDocument]", labels: Sequence[str]) -> int:
-    """Return at least 1, because an offline or paused machine can return."""
-    return max(1, sum(count_member_slots(member, labels) for member in machines))
+def _are_temporary(members: "Sequence[MemberDocument]") -> bool:
+    return all(member.get("is_temporary") for member in members)
 
 
-def can_dispatch(members: "Sequence[MemberDocument]") -> bool:
-    return any(
-        "work" in member["roles"] and _may_get_slots(member) and not member.get("is_temporary") for member in members
-    )
-
-
-def _is_away(member: "MemberDocument") -> bool:
-    return member["state"] in ("gone", "unknown")
-
-
-def _may_get_slots(member: "MemberDocument") -> bool:
-    return bool(member["slots"] or member.get("paused") or member.get("draining") or _is_away(member))
+def _is_worker(member: "MemberDocument") -> bool:
+    """A machine that is away may have slots when it returns, but a temporary one does not return."""
+    if "work" not in member["roles"]:
+        return False
+    if member["state"] in ("gone", "unknown"):
+        return not member.get("is_temporary")
+    return bool(member["slots"] or member.get("paused") or member.get("draining"))

@@ -10,30 +10,26 @@ from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
 from coterie.cli.render.output import print_message
-from coterie.client.calls.client import Client
 from coterie.features.exec.artifact_parts import create_in_parts, require_room
 from coterie.features.exec.invocation import STDIN_ARTIFACT, STDIN_MEMBER
 from coterie.features.exec.options import Options
+from coterie.features.exec.send.uploads import Uploads
 from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.system.pipes import count_unread
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie.features.exec.documents import ExecLimitsDocument
     from coterie.features.exec.send.secrets import SecretChecks
 
 
-def upload_stdin(client: Client, scratch: Path, checks: "SecretChecks | None" = None) -> dict[str, str]:
-    """Read standard input to its end, and return the CID of each artifact. Raise UserError or OSError."""
+def upload_stdin(uploads: Uploads, checks: "SecretChecks | None") -> None:
+    """Read standard input to its end, and send it as artifacts. Raise UserError or OSError."""
     if sys.__stdin__ is None:
         raise UserError("--stdin has nothing to send, because standard input is closed", "redirect it from a file")
-    limits: ExecLimitsDocument = client.get("/v1/exec/limits")
-    artifacts: dict[str, str] = {}
     # The input can take hours, so all of it is read first: the daemon does not keep blobs that no run has.
-    for name, path in _pack_stdin(limits["blob_bytes_max"], scratch, checks).items():
-        artifacts[name] = client.put_blob(path, "/v1/exec/inputs")["cid"]
+    for name, path in _pack_stdin(uploads.blob_bytes_max, uploads.scratch, checks).items():
+        uploads.add_artifact(name, path)
         path.unlink()
-    return artifacts
 
 
 def _pack_stdin(part_bytes: int, scratch: Path, checks: "SecretChecks | None") -> dict[str, Path]:

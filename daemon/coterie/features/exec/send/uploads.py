@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from coterie.client.calls.client import Client
-from coterie.features.exec.send.tree import LocalTree
+from coterie.features.exec.send.tree import LocalTree, append_to_source
 
 if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecLimitsDocument
@@ -20,6 +20,7 @@ class Uploads:
     artifacts: dict[str, str] = field(default_factory=dict[str, str])
     """The CID of each artifact that the run starts with."""
     is_dry_run: bool = False
+    is_scheduled: bool = False
     unsent_bytes: int = 0
     """The size of the artifacts of a dry run."""
 
@@ -41,3 +42,14 @@ class Uploads:
             self.unsent_bytes += path.stat().st_size
         else:
             self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]
+
+    def attach(self, path: Path, *, artifact: str, member: str) -> None:
+        """Send a file as an artifact. A schedule has none, so the file becomes a member of its source tree."""
+        if self.is_scheduled:
+            append_to_source(self.source, [(member, path)])
+        else:
+            self.add_artifact(artifact, path)
+
+    def measure(self) -> int:
+        """Return the size of the source tree and the artifacts of a dry run."""
+        return self.source.stat().st_size + self.unsent_bytes

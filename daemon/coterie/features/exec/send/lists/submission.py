@@ -8,7 +8,6 @@ from coterie.features.exec.invocation import STEP
 from coterie.features.exec.options import Options
 from coterie.features.exec.send.lists.inputs import InputPacker
 from coterie.features.exec.send.lists.subset import Subset
-from coterie.features.exec.send.tree import append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.features.exec.send.workflow import CHECKOUT, JOB_MODULE, WorkflowBuilder
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
@@ -54,14 +53,7 @@ def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
     )
 
 
-def upload_list(
-    uploads: Uploads,
-    subset: Subset,
-    items: Iterable[Item],
-    packer: InputPacker | None,
-    *,
-    is_scheduled: bool,
-) -> None:
+def upload_list(uploads: Uploads, subset: Subset, items: Iterable[Item], packer: InputPacker | None) -> None:
     """If there is a `packer`, it sends the files while `items` is iterated."""
     path = uploads.scratch / "list.zip"
     with ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1) as archive:
@@ -70,10 +62,7 @@ def upload_list(
         write_plan(archive, replace(subset.plan, pack_starts=tuple(packer.starts)) if packer else subset.plan)
         if subset.recipe is not None:
             subset.recipe.write(archive)
-    if is_scheduled:
-        append_to_source(uploads.source, [(SCHEDULED_ARCHIVE, path.read_bytes())])
-    else:
-        uploads.add_artifact(name_list(STEP), path)
+    uploads.attach(path, artifact=name_list(STEP), member=SCHEDULED_ARCHIVE)
 
 
 def build_workflow(
