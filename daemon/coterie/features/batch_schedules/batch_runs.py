@@ -10,9 +10,10 @@ from coterie.node.interface import Node
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.effects import StartTask, StartWorkflow
-from coterie_protocols.names import BATCH_SUFFIX, DISPATCH_SUFFIX, ITEMS_SUFFIX, RUN_CHARS_SHOWN, STATE_LABEL, PeerId
+from coterie_protocols.names import RUN_CHARS_SHOWN, PeerId
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.scheduling.runs.run import Run
+from coterie_protocols.scheduling.runs.stored_kinds import has_batches
 from coterie_protocols.scheduling.triggers.workflow_starter import SCHEDULE
 from coterie_protocols.stimuli import TaskResult
 
@@ -30,7 +31,9 @@ class BatchRuns:
 
     def find_task(self, task: StartTask) -> Callable[[LogWriter, ArtifactStore], Awaitable[TaskResult]] | None:
         run = self.node.runs.get(task.run)
-        return partial(self._refuse, run, task.task) if run is not None and _has_batches(run) else None
+        if run is None or run.submission is None or not has_batches(run.submission.op):
+            return None
+        return partial(self._refuse, run, task.task)
 
     async def _refuse(self, run: Run, task: str, log: LogWriter, store: ArtifactStore) -> TaskResult:
         """Raise DeniedByPolicy to leave the job to a member of 0.7.0, and fail it if none is online."""
@@ -79,14 +82,3 @@ class BatchRuns:
             listing = f"coterie output {run.id[:RUN_CHARS_SHOWN]} --failed rest.txt"
             return f"list its remaining items with `{listing}`, and repeat the command with `--each rest.txt`"
         return "submit the workflow again; `Run.items` has the results of the items that have finished"
-
-
-def _has_batches(run: Run) -> bool:
-    """Such a run has the jobs that list, run and gather the items of a map, but no dispatcher."""
-    maps = [id_.removesuffix(ITEMS_SUFFIX) for id_ in run.specs if id_.endswith(ITEMS_SUFFIX)]
-    return any(
-        STATE_LABEL in run.specs[id_ + ITEMS_SUFFIX].labels
-        and id_ + DISPATCH_SUFFIX not in run.specs
-        and any(spec.job == id_ + BATCH_SUFFIX for spec in run.specs.values())
-        for id_ in maps
-    )
