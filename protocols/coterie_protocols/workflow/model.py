@@ -241,7 +241,7 @@ class RunOptions:
 
     `matrix` has the values to run for each matrix key, and `env` overrides the environment variables of every job. With
     `skips_other_platforms`, a job is skipped if it has a Windows or macOS label that is not in `offered_labels`.
-    `has_rules_v3` is false if a member that predates version 3 of the rules may take part in the run. If
+    `has_rules_v3` is false in local runs, and in stored runs that were planned before version 3 of the rules. If
     `name_style` is the type of a forge, each task has the name that this forge gives to its job. `images` has the
     ID of the image in which the jobs with a label run. `has_pattern_secrets` is true if the run gets a shared secret
     through a pattern of repositories.

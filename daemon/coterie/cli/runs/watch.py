@@ -129,7 +129,7 @@ def _watch_target(client: Client, target: RunOrExecutionDocument, as_json: bool,
     if until_final and target.get("finality") == "unsupported" and "folder" not in target:
         raise UserError(
             "this run cannot become final, because a machine ran an older release when it was submitted",
-            "upgrade the machines that `coterie status` names and rerun it, or omit --final",
+            "rerun it, or omit --final",
         )
     return watch_run(client, target["run"], as_json, until_final=until_final)
 

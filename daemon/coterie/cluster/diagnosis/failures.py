@@ -83,7 +83,7 @@ def list_culprits(run: "RunDocument") -> "list[JobDocument]":
 
 
 def list_failed_jobs(run: "RunDocument") -> "list[JobDocument]":
-    """Like `find_failed_jobs`, for a document. An older daemon does not send `has_failed`."""
+    """Like `find_failed_jobs`, for a document."""
     return [job for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]
 
 

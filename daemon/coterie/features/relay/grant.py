@@ -106,8 +106,6 @@ class Grant:
     sharing: SharingRepositories | None = None
     is_dependabot: bool = False
     """Whether the job runs Dependabot's code. See `dependabot_rules.py`."""
-    reports_redirects: bool = True
-    """Whether the job's JavaScript actions send REDIRECT_HEADER, which those of earlier releases do not."""
     created_commits: CreatedCommits = field(default_factory=CreatedCommits)
     connections: JobConnections = field(default_factory=JobConnections)
     tag_lock: trio.Lock = field(default_factory=trio.Lock)

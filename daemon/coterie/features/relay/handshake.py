@@ -23,6 +23,7 @@ class RelayRequest(BaseModel):
     token: str = Field(default="", repr=False)
     is_supplied: bool = False
     reports_redirects: bool = False
+    """Only a relay of 0.7.0 reads it, and needs it to be true."""
 
 
 class RelayReply(BaseModel):

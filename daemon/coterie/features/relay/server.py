@@ -171,7 +171,6 @@ class RelayServer:
             reads_shared_actions=authority.reads_shared_actions,
             sharing=SharingRepositories(self.node, self.find_access),
             is_dependabot=authority.origin == "dependabot",
-            reports_redirects=request.reports_redirects,
             created_commits=created,
             connections=connections,
             tag_lock=self._tag_locks.setdefault(repository.id, trio.Lock()),

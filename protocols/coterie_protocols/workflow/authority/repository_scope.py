@@ -42,7 +42,7 @@ def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> Concu
 
     A trial run never cancels a run of a commit, but still waits for it in a group that only serializes.
 
-    While a member runs an older release, which names groups without a scope, only a fork's groups are confined.
+    In a run that was planned before version 3 of the rules, only a fork's groups are confined.
     """
     scope, provenance = get_repository_scope(submission.git), submission.git.provenance
     if group is None or not scope or not (submission.options.has_rules_v3 or (provenance and provenance.is_fork)):

@@ -17,7 +17,6 @@ from coterie_protocols.clock.ops import (
     TaskSpec,
 )
 from coterie_protocols.errors import InvalidWorkflow
-from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.scheduling.authority.trust import get_planned_origin
 from coterie_protocols.scheduling.named_state.reservation import reserve_state_task
 from coterie_protocols.workflow.model import (
@@ -84,7 +83,7 @@ def build_task_specs(
                     "can be distributed",
                     "split the workflow, or submit it with --placement run",
                 )
-            return _exclude_older_releases(build_job_tasks(plan.jobs, gates, options), plan, options)
+            return build_job_tasks(plan.jobs, gates, options)
         case "run":
             if gates:
                 raise InvalidWorkflow(
@@ -100,8 +99,7 @@ def build_task_specs(
                 task = reserve_for_state(task)
             if any(map(saves_after_stop, jobs)):
                 task = reserve_state_task(task)
-            needs_current_release = not options.has_rules_v3 and _find_affected_jobs(plan, options)
-            return (_require_current_release(task) if needs_current_release else task,)
+            return (task,)
         case _:
             assert_never(placement)
 
@@ -131,17 +129,12 @@ def build_job_tasks(
 
 
 def build_matrix_tasks(
-    combinations: Sequence[PlannedJob],
-    options: RunOptions,
-    is_incomplete: bool = False,
-    gates: "Mapping[str, Gate]" = NO_GATES,
+    combinations: Sequence[PlannedJob], options: RunOptions, gates: "Mapping[str, Gate]" = NO_GATES
 ) -> tuple[TaskSpec, ...]:
-    """Return the tasks that replace a placeholder. `is_incomplete` means that a dependency was left out."""
+    """Return the tasks that replace a placeholder."""
     tasks: list[TaskSpec] = []
     for job in _select_combinations(combinations, options):
-        is_affected = is_incomplete or _depends_on_options(job, options)
-        job_tasks = _build_gate_or_tasks(job, gates, options, job.id + GATE_SUFFIX)
-        tasks += map(_require_current_release, job_tasks) if is_affected and not options.has_rules_v3 else job_tasks
+        tasks += _build_gate_or_tasks(job, gates, options, job.id + GATE_SUFFIX)
     return _complete_tasks(tasks, combinations, options)
 
 
@@ -205,43 +198,11 @@ def _apply_options(task: TaskSpec, job: PlannedJob, options: RunOptions) -> Task
     return replace(task, always=True, after_failure=not may_run_after_cancellation(job.if_))
 
 
-def _exclude_older_releases(tasks: tuple[TaskSpec, ...], plan: Plan, options: RunOptions) -> tuple[TaskSpec, ...]:
-    """Reserve the tasks that depend on the run's options for members that know these options.
-
-    Older members skip the dependents of any skipped job, unless the dependents are conditional.
-    """
-    affected = set[str]() if options.has_rules_v3 else _find_affected_jobs(plan, options)
-    return tuple(
-        replace(_require_current_release(task), conditional=task.conditional or not affected.isdisjoint(task.needs))
-        if task.job in affected
-        else task
-        for task in tasks
-    )
-
-
-def _find_affected_jobs(plan: Plan, options: RunOptions) -> set[str]:
-    affected = set[str]()
-    for job in plan.jobs:
-        if _depends_on_options(job, options) or not affected.isdisjoint(job.needs_jobs):
-            affected.add(job.job)
-    return affected
-
-
-def _depends_on_options(job: PlannedJob, options: RunOptions) -> bool:
-    if job.deferred or job.call is not None:
-        return bool(options.env or options.matrix or options.skips_other_platforms)
-    return bool(options.env) or not will_run(job, options)
-
-
-def _require_current_release(task: TaskSpec) -> TaskSpec:
-    return replace(task, labels=(*task.labels, RELEASE_LABEL))
-
-
 def _build_approval_placeholder(job: PlannedJob, gate: "Gate", options: RunOptions) -> TaskSpec:
     """Return the placeholder task that represents a job or matrix job until it is approved.
 
-    It holds the job's place in its concurrency group, unless the job may still be skipped and a member runs an older
-    release. Such a member would let it cancel other jobs before the job's `if` has been evaluated.
+    It holds the job's place in its concurrency group, unless the job may still be skipped and the run follows earlier
+    rules. Those would let it cancel other jobs before the job's `if` has been evaluated.
     """
     task = build_task_spec(job)
     # The condition is evaluated before approval is requested, and so is whether the job is withheld.

@@ -29,7 +29,7 @@ def test_groups_are_confined_to_their_repository_or_fork():
     assert len(scope(SHOP, "x" * GROUP_CHARS_MAX)) == GROUP_CHARS_MAX
 
 
-def test_groups_keep_their_names_while_a_member_runs_an_older_release():
+def test_groups_keep_their_names_in_a_run_with_earlier_rules():
     assert scope(SHOP, has_rules_v3=False) == "deploy"
 
 

@@ -132,7 +132,7 @@ class JobTask:
         expanded = replace(submission, plan=replace(submission.plan, jobs=tuple(combinations)))
         gates = build_gates(expanded, submission.approvers, split_calls=True) if self._task.role == "nested" else {}
         named = _mask_names(workflow, combinations)
-        tasks = build_matrix_tasks(named, submission.options, workflow.is_incomplete(jobs[0]), gates)
+        tasks = build_matrix_tasks(named, submission.options, gates)
         if jobs[0].call is not None:  # any other job has just been judged
             tasks = reserve_withheld_tasks(tasks, submission)
         return _qualify_in(workflow, tasks)

@@ -75,7 +75,7 @@ class ApiRelay:
         """
         grant, address = self.rules.grant, request.headers.get("host", "")
         is_redirected = REDIRECT_HEADER in request.headers or not is_loopback_host(address.rpartition(":")[0])
-        if grant.host is None or is_redirected or not grant.reports_redirects:
+        if grant.host is None or is_redirected:
             return ""
         return f"http://{address}/api/{grant.host.dialect.uploads_route}"
 

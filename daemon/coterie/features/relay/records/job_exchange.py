@@ -63,7 +63,7 @@ class JobExchange:
                 await self.node.wait_for_events(reply.heads)
         except (Unreachable, trio.BrokenResourceError, trio.TooSlowError):
             name = self.node.members.get_name(job.member)
-            message = f"{name} did not confirm the job's files; try again, or upgrade it if it runs an older release"
+            message = f"{name} did not confirm the job's files; try again"
             raise RelayError(message, HTTPStatus.SERVICE_UNAVAILABLE) from None
 
     async def handle_stream(self, _member: PeerId, stream: trio.abc.Stream) -> None:
