@@ -1,13 +1,15 @@
 """A real daemon of release 0.6.0 puts its coterie on hold, and cannot join a newer one."""
 
+import os
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from bench.installations import install_versions
 from coterie.app.init_and_join import init_coterie, join
-from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, until
+from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, make_isolated_env, until
 
 pytestmark = pytest.mark.daemons
 
@@ -26,6 +28,19 @@ def call_old(daemon: DaemonProcess, call: str) -> None:
     subprocess.run([daemon.python, "-I", "-c", program, daemon.data_dir], check=True)
 
 
+def run_upgrade(top: Path, socket: Path, *hosts: str) -> str:
+    """Return the output of a failing `peer upgrade`. Each host is the daemon whose directory in `top` has its name."""
+    ssh = top / "bin/ssh"
+    ssh.parent.mkdir(exist_ok=True)
+    ssh.write_text(f'#!/bin/sh\nshift $(($# - 2))\nHOME="{top}/home-$1" COTERIE_SOCKET="{top}/$1/s" exec sh\n')
+    ssh.chmod(0o755)
+    env = {**make_isolated_env(top), "PATH": f"{ssh.parent}:{os.environ['PATH']}"}
+    command = [sys.executable, "-m", "coterie.cli", "--socket", socket, "peer", "upgrade", *hosts]
+    ended = subprocess.run(command, env=env, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    assert ended.returncode == 1, ended.stderr
+    return ended.stdout + ended.stderr
+
+
 def test_work_starts_once_the_member_is_upgraded(old_python: Path, tmp_path: Path) -> None:
     old = DaemonProcess(tmp_path / "earlier", settings=SETTINGS, python=old_python)
     new = DaemonProcess(tmp_path / "current", settings=SETTINGS)
@@ -40,6 +55,15 @@ def test_work_starts_once_the_member_is_upgraded(old_python: Path, tmp_path: Pat
         refusal = new.run_command("submit", workflow)
         refusal.assert_error(75, "earlier runs 0.6", "coterie peer upgrade", "coterie peer remove earlier")
         assert "run 0.7 or later: earlier" in new.run_command("doctor", "--json").stdout
+
+        for asked in (new, old):
+            output = run_upgrade(tmp_path, asked.socket, "current")
+            assert "nothing was upgraded, because no work would start" in output
+            assert "run 0.7 or later too: earlier" in output
+        # With every older member, it gets as far as the next check.
+        assert "started neither by" in run_upgrade(tmp_path, new.socket, "current", "earlier")
+        assert not list(tmp_path.glob("home-*"))
+        assert not new.client.status()["draining"]
 
         assert old.stop().code == 0
         old.python = None
