@@ -179,7 +179,9 @@ def exec_command(
     from coterie.features.exec.local.records import Destination
     from coterie.features.exec.options import Options
     from coterie.features.exec.receive.outcome import DeliveryOptions
-    from coterie.features.exec.session import Session
+    from coterie.features.exec.session.new_run import start
+    from coterie.features.exec.session.resumed_run import resume_run
+    from coterie.features.exec.session.session import Session
 
     options = Options.parse({**values, "failed": failed, "force": force, "is_detached": detach})
     if resume is None:
@@ -196,9 +198,9 @@ def exec_command(
     _require_distinct(options.done, failed)
     is_delivering = is_waiting and not options.dry_run
     with _open_scratch() as scratch, _open_done(options.done, is_read_only=options.dry_run) as done:
-        session = Session(_get_client(socket), replace(delivery, done=done), detach, as_json, scratch)
+        session = Session(_get_client(socket), replace(delivery, done=done), scratch, detach, as_json)
         with session.keep_output(is_partial=options.first is not None) if is_delivering else nullcontext():
-            code = session.start(options) if resume is None else session.resume(resume)
+            code = start(session, options) if resume is None else resume_run(session, resume)
     context.exit(code)
 
 
@@ -255,7 +257,8 @@ def output_command(
     from coterie.features.exec.local.records import Destination
     from coterie.features.exec.options import parse_outputs
     from coterie.features.exec.receive.outcome import DeliveryOptions
-    from coterie.features.exec.session import Session
+    from coterie.features.exec.session import stored_output
+    from coterie.features.exec.session.session import Session
 
     _check_delivery(failed, unordered, is_waiting=True)
     destination = Destination(os.getcwd(), parse_outputs(outputs))
@@ -275,16 +278,16 @@ def output_command(
     _require_distinct(done, failed)
     with _open_scratch() as scratch, _open_done(done) as done_file:
         delivery = replace(delivery, done=done_file, is_reading=True)
-        session = Session(_get_client(socket), delivery, detach=False, as_json=False, scratch=scratch)
+        session = Session(_get_client(socket), delivery, scratch)
         with session.keep_output():
             if left is not None:
-                code = session.fetch_left(target, left)
+                code = stored_output.fetch_left(session, target, left)
             elif new and target:
-                code = session.read_new(target, skip, follow=follow)
+                code = stored_output.read_undelivered(session, target, skip, follow=follow)
             elif since and target:
-                code = session.read_since(target, since, follow=follow)
+                code = stored_output.read_recent(session, target, since, follow=follow)
             else:
-                code = session.read(target, follow=follow)
+                code = stored_output.read_run(session, target, follow=follow)
     context.exit(code)
 
 

@@ -21,7 +21,7 @@ def secure_inputs(client: Client, run: str, state_name: str | None) -> None:
         if not copies["is_copied"]:
             print_message(STAY_ONLINE)
         elif wait_for_copy(client, run):
-            _report_need(copies.get("need") or _find_state_need(client, state_name))
+            _report_need(copies["need"] or _find_state_need(client, state_name))
     except UserError as error:
         print_message(f"{STAY_ONLINE}: {error.message}")
 

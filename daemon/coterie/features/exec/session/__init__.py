@@ -1,0 +1,1 @@
+"""One use of `coterie exec` or `coterie output`. Its functions return the exit code, and raise UserError or OSError."""
