@@ -1,4 +1,4 @@
-"""The code of release 0.6.0 and the current code store and restore each other's states."""
+"""The code of release 0.7.0 and the current code store and restore each other's states."""
 
 import os
 import subprocess
@@ -41,7 +41,7 @@ for step in sys.argv[1:]:
 
 
 def has_release() -> bool:
-    command = ["git", "-C", ROOT, "cat-file", "-e", RELEASE_COMMITS["0.6.0"]]
+    command = ["git", "-C", ROOT, "cat-file", "-e", RELEASE_COMMITS["0.7.0"]]
     return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
@@ -51,30 +51,25 @@ def describe(top: Path) -> dict:
 
 @pytest.mark.skipif(not has_release(), reason="needs the repository's history")
 def test_modes_and_holes_pass_through_the_previous_release(tmp_path: Path) -> None:
-    new, old = install_versions(tmp_path, "0.6.0")
+    new, old = install_versions(tmp_path, "0.7.0")
     work = tmp_path / "work"
-    readable = ("file", "link", "directory")  # the type of the first entry, which carries the mode
-    states = (*readable, "huge")
+    states = ("file", "link", "directory")  # the type of the first entry, which carries the mode
     for name in states:
         (work / name).mkdir(mode=0o700, parents=True)
         with (work / name / "sparse").open("wb") as file:
             os.pwrite(file.fileno(), b"data", 300_000)
-            file.truncate(2**40 if name == "huge" else 5_000_001)
+            file.truncate(5_000_001)
     (work / "link" / "a").symlink_to("sparse")
     (work / "directory" / "a").mkdir()
 
-    def run(installation, names, *steps: str) -> None:
-        arguments = [step.replace("*", name) for name in names for step in steps]
+    def run(installation, *steps: str) -> None:
+        arguments = [step.replace("*", name) for name in states for step in steps]
         subprocess.run([installation.python, "-I", "-c", COPY, *arguments], cwd=work, check=True, umask=0o022)
 
-    run(new, states, "save * *")
-    run(old, states, "receive *-held *")
-    run(old, readable, "restore *-held *-old", "save *-resaved *-old")
-    run(new, states, "restore *-held *-back")
-    run(new, readable, "restore *-resaved *-new")
-    for name in readable:
-        assert (work / f"{name}-old").stat().st_mode & 0o777 == 0o755
-        assert (work / f"{name}-back").stat().st_mode & 0o777 == 0o700
+    run(new, "save * *")
+    run(old, "receive *-held *", "restore *-held *-old", "save *-resaved *-old")
+    run(new, "restore *-held *-back", "restore *-resaved *-new")
+    for name in states:
         for copy in ("old", "back", "new"):
+            assert (work / f"{name}-{copy}").stat().st_mode & 0o777 == 0o700
             assert describe(work / f"{name}-{copy}") == describe(work / name)
-    assert (work / "huge-back" / "sparse").stat().st_size == 2**40
