@@ -28,11 +28,17 @@ class Attributes(NamedTuple):
 
 
 def write_attributes(path: Path, entries: Mapping[str, Attributes], now_ns: int) -> None:
-    """`entries` has every file and directory of the tree by its name, which is `.` for the root."""
-    from zipfile import ZIP_DEFLATED, ZipFile  # lazy: every checkout imports this module
+    """`entries` has every file and directory of the tree by its name, which is `.` for the root.
 
-    with ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1) as archive:
-        archive.writestr(_MEMBER, json.dumps({"version": VERSION, "now_ns": now_ns, "entries": entries}))
+    An unchanged tree gives the same bytes, which the machines already have. So the present is stored as the newest time
+    that is not in the future.
+    """
+    from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo  # lazy: every checkout imports this module
+
+    newest_ns = max((time_ns for _, time_ns in entries.values() if time_ns <= now_ns), default=0)
+    document = {"version": VERSION, "now_ns": newest_ns, "entries": dict(sorted(entries.items()))}
+    with ZipFile(path, "w") as archive:
+        archive.writestr(ZipInfo(_MEMBER), json.dumps(document), ZIP_DEFLATED, compresslevel=1)
 
 
 def restore_attributes(top: Path, artifact: str) -> None:

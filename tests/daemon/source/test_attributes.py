@@ -52,6 +52,13 @@ def test_times_and_modes_arrive_without_changing_the_tar_file(clone) -> None:
     assert Path("../source.tar").read_bytes() == content
 
 
+def test_an_unchanged_tree_has_the_same_attributes_later(tmp_path) -> None:
+    entries = {"a": Attributes(stat.S_IFREG | 0o644, DAY_NS), "future": Attributes(stat.S_IFREG | 0o644, 9 * DAY_NS)}
+    write_attributes(tmp_path / "first", entries, now_ns=2 * DAY_NS)
+    write_attributes(tmp_path / "second", dict(reversed(entries.items())), now_ns=3 * DAY_NS)
+    assert (tmp_path / "first").read_bytes() == (tmp_path / "second").read_bytes()
+
+
 def test_only_wanted_directories_that_are_empty_here_travel(clone) -> None:
     WorkTree.create(clone.directory / "nested").commit({".gitignore": "own/\n"})
     clone.write({"logs/a.log": ""})
