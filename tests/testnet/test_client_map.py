@@ -517,3 +517,20 @@ def test_results_and_progress_appear_during_the_map_and_ctrl_c_cancels_it(cluste
         finally:
             process.kill()
     until(lambda: cluster.founder.client.runs(1)["runs"][0]["status"], lambda status: status == "cancelled", 60)
+
+
+def test_a_function_that_misses_the_repository_raises(project) -> None:
+    subprocess.run(["git", "init", "-q"], cwd=project.directory, check=True)
+    script = """
+        import os, pytest
+        from coterie import Client
+
+        def count(_):
+            return len(os.popen("git ls-files --others").readlines())
+
+        if __name__ == "__main__":
+            with pytest.raises(Exception, match="the repository does not travel"):
+                list(Client().map(count, [1]))
+            print(*Client().map(count, [1], exclude=[".git"]))
+    """
+    assert project.run(script, is_script=True)[0] == "0\n"

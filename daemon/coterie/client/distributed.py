@@ -45,7 +45,7 @@ def submit_distributed(
     from coterie.engine.planning.spec_document import spec_from_json
 
     sender = sender or Sender(calls)
-    distribution = choose_distribution(calls, prepared, placement, sender=sender, care=care)
+    distribution = choose_distribution(calls, prepared, placement, sender=sender, care=care, sources=sources)
     secrets = None
     if distribution.options.requirements and os.environ.get(LOGIN_SECRET):
         from coterie.client.map_variables import read_secrets

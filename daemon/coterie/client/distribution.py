@@ -20,6 +20,7 @@ from coterie.formats.generated_steps import PROJECT_VARIABLE, name_project
 from coterie.formats.submitter import SUBMITTER_VARIABLE, Submitter
 
 if TYPE_CHECKING:
+    from coterie.client.map_sources import MapSources
     from coterie.client.sending import Sender
 
 RETURNS_CHARS_MAX: Final = 1024
@@ -34,6 +35,7 @@ def choose_distribution(
     sender: "Sender | None" = None,
     care: str = "normal",
     variables: Collection[str] = (),
+    sources: "MapSources | None" = None,
 ) -> Distribution:
     """`labels` apply to all jobs of the run. `variables` are the names of those that the user sets for them.
 
@@ -55,10 +57,12 @@ def choose_distribution(
         returns=_encode_value_of(prepared, placement),
         queue=QueueOptions(is_at_most_once=care == "at-most-once", is_strict=True),
     )
+    keeps_repository = sources is not None and sources.has_wanted_repository(prepared.tree)
+    submitter = Submitter.describe(prepared.tree, keeps_repository=keeps_repository)
     return Distribution(
         lambda job_labels: sum(list_slots(job_labels)),
         options,
-        {PROJECT_VARIABLE: name_project(prepared.tree), SUBMITTER_VARIABLE: Submitter.describe(prepared.tree).encode()},
+        {PROJECT_VARIABLE: name_project(prepared.tree), SUBMITTER_VARIABLE: submitter.encode()},
         lambda job_labels: sum(map(bool, list_slots(job_labels))),
         python_labels,
     )

@@ -53,6 +53,9 @@ class MapSources:
             self.secrets.refuse_in_files((selection.root / name for name in selection.packed), hint)
         return selection, skipped
 
+    def has_wanted_repository(self, root: Path) -> bool:
+        return Selection(root.resolve(), self.exclude).has_wanted_repository()
+
     def _find_in_arguments(self) -> Iterator[Mention]:
         """A map can have many items, so only those that begin like a path in this directory count."""
         starts = set(os.listdir()) if self.arguments else set()

@@ -82,7 +82,9 @@ def submit_map(
         store = ValueStore(step.id, sender.create_artifact)
         documents = (_encode_input(sender, store, index, value) for index, value in enumerate(inputs))
         pack_starts = write_documents(archive, documents, store)
-        distribution = choose_distribution(calls, prepared, "job", sender=sender, variables=[*env, *names])
+        distribution = choose_distribution(
+            calls, prepared, "job", sender=sender, variables=[*env, *names], sources=sources
+        )
         fleet = distribution.find_fleet(step)
         plan = build_plan(child, len(inputs), step.config["max_parallel"], fleet, is_at_most_once=False)
         write_plan(archive, replace(plan, pack_starts=pack_starts))

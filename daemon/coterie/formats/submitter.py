@@ -18,14 +18,16 @@ class Submitter(NamedTuple):
     """The home directory, and the project as the shell names it. Jobs cannot write there, but may have tools there."""
     has_set_up: bool = False
     """Whether the job runs a script first that may install programs anywhere."""
+    keeps_repository: bool = False
+    """Whether the project has a Git repository that neither travels nor is excluded."""
 
     @classmethod
-    def describe(cls, tree: Path, *, has_set_up: bool = False) -> "Submitter":
+    def describe(cls, tree: Path, *, has_set_up: bool = False, keeps_repository: bool = False) -> "Submitter":
         project = tree.resolve()
         working_dir = Path(os.environ.get("PWD", "/"))
         links = [path for path in (working_dir, *working_dir.parents) if os.path.realpath(path) == str(project)]
         paths = {os.environ.get("HOME", ""), *map(str, links)} - {str(project)}
-        return cls(str(project), tuple(sorted(filter(os.path.isabs, paths))), has_set_up)
+        return cls(str(project), tuple(sorted(filter(os.path.isabs, paths))), has_set_up, keeps_repository)
 
     def encode(self) -> str:
         """Return JSON in which the runner finds no expression to evaluate."""
@@ -36,7 +38,8 @@ class Submitter(NamedTuple):
         """Raise UserError, because any workflow can set the variable."""
         try:
             fields = json.loads(text)
-            submitter = cls(fields["project"], tuple(fields["other_paths"]), bool(fields["has_set_up"]))
+            flags = bool(fields["has_set_up"]), bool(fields.get("keeps_repository"))
+            submitter = cls(fields["project"], tuple(fields["other_paths"]), *flags)
             is_valid = all(os.path.isabs(path) and "\0" not in path for path in submitter.paths)
         except (ValueError, KeyError, TypeError):
             pass

@@ -53,6 +53,9 @@ class Selection(Outgoing):
     def contains(self, path: str) -> bool:
         return not is_within(os.path.relpath(path, self.root), [".."])
 
+    def has_wanted_repository(self) -> bool:
+        return os.path.exists(self.root / ".git") and not self.is_excluded(".git")
+
     def is_own_output(self, name: str) -> bool:
         return bool(self.own_outputs) and self.lookups.identify(name) in self.own_outputs
 

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from coterie.sandbox.removal import remove_path
 from coterie.tries.processes import MARK_VARIABLE, TryProcesses
+from coterie.tries.repository_probe import build_trace_variables
 from coterie.tries.tree import Tree
 
 TEMPORARY_NAME: Final = "tmp"
@@ -21,7 +22,8 @@ class Place(NamedTuple):
 
     @property
     def variables(self) -> dict[str, str]:
-        return {**dict.fromkeys(("TMPDIR", "TMP", "TEMP"), str(self.temporary)), MARK_VARIABLE: self.processes.mark}
+        directories = dict.fromkeys(("TMPDIR", "TMP", "TEMP"), str(self.temporary))
+        return {**directories, **build_trace_variables(self.temporary), MARK_VARIABLE: self.processes.mark}
 
     def list_neighbors(self) -> list[Path]:
         """Return what a try has created beside the tree."""

@@ -27,6 +27,7 @@ from coterie.engine.templates import is_fixed
 from coterie.formats.item_logs import format_label
 from coterie.generated.outside_writes import MAP_HINT, OutsideWrites
 from coterie.lists.plan import ITEMS_MAX
+from coterie.tries.repository_probe import MISSING_REPOSITORY, take_git_failure
 
 
 class _LedgersPace(Pacer):
@@ -114,6 +115,9 @@ class ItemCalls:
             item = json.loads(await anyio.to_thread.run_sync(read_stored, *item[STORED]))
         self._items[attempt.position] = item
         result = await self._run_item(attempt, item)
+        if take_git_failure(self.workspaces.current.writes.place.temporary):
+            hint = 'pass its output as an argument; if that is not needed, add exclude=[".git"]'
+            return FailedTry(Failure("configuration", f"{MISSING_REPOSITORY}: {hint}"))
         if isinstance(result, bytes):
             problem = self._outside.find()
             return FailedTry(Failure("configuration", f"{problem}: {MAP_HINT}")) if problem else result

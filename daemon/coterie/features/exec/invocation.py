@@ -61,8 +61,6 @@ class Invocation(NamedTuple):
     has_changes: bool = False
     """Whether each try starts from a clean tree, and returns what it has changed."""
     has_repository: bool = False
-    lacks_repository: bool = False
-    """Whether the project has one at home, which neither travels nor is excluded."""
     secrets: Sequence[str] = ()
     """The variables whose values a change must not add."""
     has_baseline: bool = False

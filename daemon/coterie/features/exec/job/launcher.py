@@ -15,11 +15,11 @@ from typing import Final, NamedTuple, Self
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.capture import Capture
 from coterie.features.exec.job.error_lines import ErrorLines, write_log
-from coterie.features.exec.job.repository_probe import PROBLEM, RepositoryProbe
 from coterie.features.exec.job.running_command import LINGER_S, Copy, RunningCommand
 from coterie.generated.outside_writes import COMMAND_HINT, OutsideWrites
 from coterie.sandbox.processes.process_table import is_group_alive, try_signal
 from coterie.tries.place import Place
+from coterie.tries.repository_probe import MISSING_REPOSITORY, build_trace_variables, take_git_failure
 from coterie.tries.set_up import SetUp
 from coterie_protocols.errors import UserError
 
@@ -120,11 +120,10 @@ class Launcher:
         setup = self.invocation.setup
         if not setup:
             return
-        probe = RepositoryProbe(self.invocation, temporary)
-        variables = os.environ | probe.variables
+        variables = os.environ | build_trace_variables(temporary)
         code = subprocess.call(["sh", "-c", setup], cwd=self.directory, env=variables, stderr=subprocess.STDOUT)
-        if probe.has_git_failed():
-            raise UserError(f"in --setup, {PROBLEM}", probe.advice)
+        if take_git_failure(temporary):
+            raise UserError(f"in --setup, {MISSING_REPOSITORY}", _advise_on_repository(self.invocation))
         if code:
             raise UserError(f"the --setup command failed with exit code {code}")
 
@@ -169,10 +168,11 @@ class Launcher:
         return ended
 
     def _check_git(self, ended: Exit, place: Place | None, errors: ErrorLines) -> Exit:
-        if place is None or not (probe := RepositoryProbe(self.invocation, place.temporary)).has_git_failed():
+        if place is None or not take_git_failure(place.temporary):
             return ended
-        errors.write_message(f"error: {PROBLEM}\nhint: {probe.advice}")
-        return ended._replace(code=ended.code or 1, cause=f"{PROBLEM}; {probe.advice}", is_own_code=False)
+        advice = _advise_on_repository(self.invocation)
+        errors.write_message(f"error: {MISSING_REPOSITORY}\nhint: {advice}")
+        return ended._replace(code=ended.code or 1, cause=f"{MISSING_REPOSITORY}; {advice}", is_own_code=False)
 
     def _end_processes(self, ended: Exit, leader: int, place: Place | None, errors: ErrorLines) -> Exit:
         """One that outlived the command could write while its files are packed, or into those of the next try."""
@@ -202,7 +202,6 @@ class Launcher:
         if (place := surroundings.place) is not None:
             directory = place.tree.top / self.invocation.directory
             variables |= {"PWD": str(directory), "GITHUB_WORKSPACE": str(place.tree.top), **place.variables}
-            variables |= RepositoryProbe(self.invocation, place.temporary).variables
             variables |= self.invocation.env
         with stdin.open("rb", buffering=0) as file:
             return subprocess.Popen(
@@ -252,6 +251,13 @@ class Launcher:
         if has_exited and process.returncode < 0:
             errors.write_message(ended.cause)
         return ended._replace(has_left_writer=stdout in command.open_pipes)
+
+
+def _advise_on_repository(invocation: Invocation) -> str:
+    remedy = "pass its output in --env"
+    if invocation.may_apply:
+        remedy = "add --apply, which sends its history to every machine"
+    return f"{remedy}; if that is not needed, add --exclude .git"
 
 
 def _wait_for_group(group: int) -> bool:

@@ -53,7 +53,11 @@ class CheckedCommand:
             options.name or "",
             _read_crons(options),
             "" if options.no_cache else name_project(tree.root),
-            Submitter.describe(tree.root, has_set_up=bool(options.setup)),
+            Submitter.describe(
+                tree.root,
+                has_set_up=bool(options.setup),
+                keeps_repository=not options.change_option and tree.has_wanted_repository(),
+            ),
             secrets.build_job_variables() if secrets else {},
         )
         self.requirements = _read_requirements(options, tree.root, [*env, *self.builder.secrets])
@@ -83,7 +87,6 @@ def _build_invocation(
         has_requirements=options.requirements is not None,
         has_changes=bool(options.change_option),
         has_repository=files.has_repository,
-        lacks_repository=not files.has_repository and files.tree.has_wanted_repository(),
         has_baseline=files.output_seed is not None,
         has_output_seed=bool(files.output_seed and files.output_seed.members),
         is_state_named=bool(options.state and options.name),

@@ -91,9 +91,6 @@ class LocalTree(Selection):
             self._selections[key] = self.select(self._sources_without_records.difference(removed), added, removed)
         return set(self._selections[key])
 
-    def has_wanted_repository(self) -> bool:
-        return os.path.exists(self.root / ".git") and not self.is_excluded(".git")
-
     def select_optional(self, *, is_applied: bool) -> list[str]:
         """Return the patterns of `--include` that need not add a file to the source tree.
 
