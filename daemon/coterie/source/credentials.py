@@ -7,7 +7,7 @@ from typing import Final
 
 KEY_SEARCH_BYTES: Final = 16 * 1024
 """A key can follow a chain of certificates in its file."""
-_DOTENV: Final = re.compile(r"\.env(rc)?([^a-z].*)?|.+\.env", re.DOTALL)
+_DOTENV: Final = re.compile(r"\.(env|envrc|flaskenv)([^a-z].*)?|.+\.env", re.DOTALL)
 _EXAMPLE: Final = re.compile(r"(.*[._-])?(example|sample|template|tmpl|tpl|dist)(\.env)?")
 _USUAL_NAME: Final = re.compile(
     r"[._]netrc|\.(npmrc|pypirc|pgpass|git-credentials|s3cfg|vault-token)|credentials\.json|client_secret.*\.json"
@@ -19,6 +19,13 @@ _PRIVATE_KEY: Final = re.compile(
 )
 """In JSON, the line ends are escaped. A program that only mentions the header has no key after it."""
 _OTHER_PRIVATE_KEY: Final = re.compile(rb"(#.*\n)*(PuTTY-User-Key-File-|AGE-SECRET-KEY-1)")
+_DER_SEQUENCE: Final = rb"\x30(?:[\x00-\x80]|\x81.|\x82..|\x83...)"
+_DER_PRIVATE_KEY: Final = re.compile(
+    rb"%b(?:\x02\x01(?:\x00[\x02\x30]|\x01[\x04\x30]|\x03\x30)|%b\x06.\x2a\x86\x48\x86\xf7\x0d\x01[\x05\x0c])"
+    % (_DER_SEQUENCE, _DER_SEQUENCE),
+    re.DOTALL,
+)
+"""PKCS #1, #8 and #12 and SEC 1 begin with a version, and an encrypted key with a password-based algorithm."""
 UV_SETTINGS: Final = "uv.toml"
 _INSTALLER_SETTINGS: Final = tuple(f"/{name}" for name in (UV_SETTINGS, "pip.conf", "pip.ini", ".condarc"))
 _LOGIN: Final = re.compile(rb"https?://[^/\s]+@")
@@ -50,4 +57,4 @@ def has_credentials(path: str, *, is_known_file: bool = False) -> bool:
         return False
     if path.endswith(_INSTALLER_SETTINGS) and _LOGIN.search(start):
         return True
-    return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start))
+    return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start) or _DER_PRIVATE_KEY.match(start))

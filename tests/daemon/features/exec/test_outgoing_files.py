@@ -10,6 +10,15 @@ from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    NoEncryption,
+    PrivateFormat,
+    PublicFormat,
+    pkcs12,
+)
 
 from coterie.cli.workflow.trial_runs import find_trial_changes
 from coterie.client.map_sources import MapSources
@@ -24,7 +33,8 @@ from support.git_repository import WorkTree
 
 MARK = "marked"
 KEY = f"-----BEGIN OPENSSH PRIVATE KEY-----\n{MARK}\n-----END OPENSSH PRIVATE KEY-----\n"
-NAMES = (".env", ".env.local", ".env.production", ".envrc", "prod.env", "id_rsa", ".netrc", ".npmrc", "a.p12")
+DOTENV = (".env", ".env.local", ".env.production", ".envrc", ".flaskenv", "prod.env")
+NAMES = (*DOTENV, "id_rsa", ".netrc", ".npmrc", "a.p12")
 CREDENTIALS = {
     **dict.fromkeys((*NAMES, "credentials.json", ".aws/credentials", ".docker/config.json"), MARK),
     "pip.conf": f"[global]\nindex-url = https://me:{MARK}@pypi.example.org/simple\n",
@@ -87,6 +97,25 @@ def test_untracked_credentials_stay_behind_and_are_named(any_project, capsys, op
     submit(f"{options} true")
     assert list_sent("sub/") == HARMLESS.keys()
     assert_named(capsys.readouterr().err, "sub/")
+
+
+def test_binary_private_keys_stay_behind_under_any_name() -> None:
+    rsa_key = rsa.generate_private_key(65537, 2048)
+    ec_key = ec.generate_private_key(ec.SECP256R1())
+    plain = NoEncryption()
+    files = {
+        "pkcs1": rsa_key.private_bytes(Encoding.DER, PrivateFormat.TraditionalOpenSSL, plain),
+        "sec1": ec_key.private_bytes(Encoding.DER, PrivateFormat.TraditionalOpenSSL, plain),
+        "pkcs8": ed25519.Ed25519PrivateKey.generate().private_bytes(Encoding.DER, PrivateFormat.PKCS8, plain),
+        "encrypted": rsa_key.private_bytes(Encoding.DER, PrivateFormat.PKCS8, BestAvailableEncryption(b"word")),
+        "pkcs12": pkcs12.serialize_key_and_certificates(b"a", rsa_key, None, None, plain),
+        "public": rsa_key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo),
+        "public-pkcs1": rsa_key.public_key().public_bytes(Encoding.DER, PublicFormat.PKCS1),
+    }
+    for name, content in files.items():
+        Path(name).write_bytes(content)
+    submit("true")
+    assert list_sent() == {"main.py", "public", "public-pkcs1"}
 
 
 @pytest.mark.parametrize(("directory", "prefix"), [("sub", "sub/"), ("../outside", "")])
