@@ -230,6 +230,15 @@ def plant_in_branches(project: Project) -> None:
     project.read_branches()
 
 
+def plant_in_the_index(project: Project) -> None:
+    project.write("ci.yml", "on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{uses: actions/checkout@v4}]}}")
+    project.plant_credentials(".", "the index of Git")
+    shell(project.tree, "git add -A")
+    project.run("coterie exec --branch fix sh -c 'echo two >a'")
+    project.read_branches()
+    project.run("coterie submit ci.yml --watch")
+
+
 def plant_in_arguments(project: Project) -> None:
     start = "coterie exec --secret KEY"
     project.run(f'{start} --branch fix sh -c "echo two >a # $KEY"', REFUSED, "arguments")

@@ -21,6 +21,8 @@ class Tracking(Enum):
     """What the innermost repository that contains a file knows about it."""
 
     UNTRACKED = auto()
+    ADDED = auto()
+    """It is in the index but not in HEAD. `git add -A` takes every file, so this does not show that it is public."""
     TRACKED = auto()
     HIDDEN = auto()
     """It is tracked, but `skip-worktree` or `assume-unchanged` hides its edits from Git."""
@@ -54,12 +56,19 @@ def is_venv(directory: str) -> bool:
     return os.path.exists(f"{directory}/pyvenv.cfg")
 
 
+def list_added(root: Path) -> set[str]:
+    """Return the files below `root` that the index has and HEAD lacks. Raise UserError."""
+    options = ("--cached", "--ita-visible-in-index", "--diff-filter=A", "--no-renames", "--relative", "--name-only")
+    return set((run_git_if_repository(root, "diff", *options, "-z") or "").split("\0")[:-1])
+
+
 def _list_in_git(root: Path, prefix: str, depth: int) -> Iterator[tuple[str, Tracking]]:
     """Recurse into submodules and nested clones, which Git lists as directories."""
     output = run_git_if_repository(root, "ls-files", "-cov", "--exclude-standard", "-z") or ""
+    added = list_added(root)
     for entry in dict.fromkeys(output.split("\0")[:-1]):
         name = entry[2:].rstrip("/")
-        tracking = read_tag(entry)
+        tracking = Tracking.ADDED if name in added else read_tag(entry)
         if tracking is Tracking.UNTRACKED and not entry.endswith("/"):  # Git has just seen this file on the disk
             yield prefix + name, tracking
             continue

@@ -6,7 +6,7 @@
 | Those that the user has excluded | Unless the user has included a part of them |
 | Those that an ignore rule matches | Only from the source tree |
 | Files of secrets and variables, such as `.env` | Unless they are as they were committed |
-| Other files of credentials | Unless Git tracks them, or the user has included their exact paths |
+| Other files of credentials | Unless HEAD has their paths, or the user has included those exactly |
 """
 
 import os
@@ -61,12 +61,12 @@ class Outgoing:
         return {name: tracking for name, tracking in list_unignored(self.root) if not self._data_dirs.contains(name)}
 
     @cached_property
-    def _unhidden_tracked(self) -> set[str]:
+    def _shared_through_git(self) -> set[str]:
         return {name for name, tracking in self.sources.items() if tracking is Tracking.TRACKED}
 
     def forget_listing(self) -> None:
         """Call it after files have been created, replaced or deleted."""
-        for name in ("sources", "_unhidden_tracked"):
+        for name in ("sources", "_shared_through_git"):
             vars(self).pop(name, None)
         self.lookups = FileLookups(self.root)
         self._real_directories.clear()
@@ -138,7 +138,7 @@ class Outgoing:
         return found
 
     def _explain_credentials(self, names: set[str]) -> dict[str, str]:
-        untracked = names - self._unhidden_tracked
+        untracked = names - self._shared_through_git
         reasons = dict.fromkeys(self.select_credentials(untracked), CREDENTIALS_REASON)
         value_files = {name for name in names if is_default_value_file(name)}
         value_files |= names & find_value_files(self.root, self._secret_files, names)

@@ -14,7 +14,7 @@ from typing import IO, Final
 
 from coterie.source.data_directories import DATA_DIR_FILES, DataDirectories
 from coterie.source.git.git_command import GitFailed, run_git
-from coterie.source.listing import SUBMODULE_DEPTH_MAX
+from coterie.source.listing import SUBMODULE_DEPTH_MAX, list_added
 from coterie.source.outgoing import CREDENTIALS_REASON, Outgoing, is_default_value_file
 from coterie.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files
 from coterie_protocols.errors import UserError
@@ -47,7 +47,7 @@ class WorkTreeRecorder:
     """A recorder of work trees. `skipped` lists the paths that were not recorded, with reasons.
 
     Uncommitted changes to `value_files`, which are paths in the top-level tree, are not recorded. Nor are those to the
-    default value files of any directory, or untracked files of credentials.
+    default value files of any directory, or files of credentials that were never committed.
     """
 
     def __init__(self, staging_dir: Path, value_files: Collection[str] = ()) -> None:
@@ -123,14 +123,12 @@ class WorkTreeRecorder:
             directory, environment, "diff-files", "--name-only", "--ignore-submodules=dirty", "-z"
         )
         untracked = query_work_tree(directory, environment, "ls-files", "--others", "--exclude-standard", "-z")
-        credentials = Outgoing(directory).select_credentials(untracked.split("\0")[:-1])
-        # `record` restores the files of secrets and variables, and the targets of such links.
-        credentials = {name for name in credentials if not is_default_value_file(name)}
+        credentials = self._remove_credentials(directory, environment, prefix, untracked.split("\0")[:-1])
         sizes: dict[str, int] = {}
         for name in dict.fromkeys(entry.rstrip("/") for entry in (changed + untracked).split("\0") if entry):
-            if data_dirs.contains(name):
+            if data_dirs.contains(name) or name in credentials:
                 continue
-            reason, size = (CREDENTIALS_REASON, 0) if name in credentials else _inspect_path(directory / name)
+            reason, size = _inspect_path(directory / name)
             if reason:
                 self.skipped.append(f"{prefix}{name}: {reason}")
                 continue
@@ -142,6 +140,19 @@ class WorkTreeRecorder:
             raise build_file_count_error(directory, FILES_MAX, sizes)
         if self._bytes > BYTES_MAX:
             raise build_size_error(directory, BYTES_MAX, sizes)
+
+    def _remove_credentials(
+        self, directory: Path, environment: Mapping[str, str], prefix: str, untracked: Iterable[str]
+    ) -> set[str]:
+        """Return the new files of credentials, and take those that are staged out of the copy of the index."""
+        added = list_added(directory)
+        credentials = Outgoing(directory).select_credentials(added.union(untracked))
+        # `record` restores the files of secrets and variables, and the targets of such links.
+        credentials = {name for name in credentials if not is_default_value_file(name)}
+        if staged := "".join(f"{name}\0" for name in credentials & added):
+            query_work_tree(directory, environment, "update-index", "--force-remove", "-z", "--stdin", stdin=staged)
+        self.skipped += [f"{prefix}{name}: {CREDENTIALS_REASON}" for name in sorted(credentials)]
+        return credentials
 
     def _record_modules(
         self, directory: Path, environment: Mapping[str, str], prefix: str, depth_max: int

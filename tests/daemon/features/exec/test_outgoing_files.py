@@ -177,6 +177,20 @@ def test_tracked_credentials_travel_unless_their_edit_is_hidden(project) -> None
     assert list_sent() == {"main.py", ".npmrc", "test.pem"}
 
 
+@pytest.mark.parametrize("staging", ["git add -A", "git add -N .", "git add -A; git checkout -q --orphan new"])
+def test_credentials_that_were_staged_but_never_committed_stay_behind(project, staging: str) -> None:
+    shell(project.directory, "git init -q; git add -A; git commit -qm first")
+    plant("sub")
+    shell(project.directory, staging)
+    submit("true")
+    assert list_sent("sub/") == HARMLESS.keys()
+    tar = project.directory.parent / "source.tar"
+    tar.unlink()
+    skipped = pack_for_run(project.directory, tar, [], for_others=True)
+    assert {line.partition(":")[0] for line in skipped} == {f"sub/{name}" for name in CREDENTIALS}
+    assert list_sent("sub/") == HARMLESS.keys()
+
+
 def test_a_link_gives_no_credentials_away(project) -> None:
     plant("../home")
     project.write({"in/page": "", "actual": MARK})
