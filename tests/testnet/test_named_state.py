@@ -62,6 +62,19 @@ def test_twenty_concurrent_runs_count_to_twenty_and_the_commands_change_that(clu
     assert read_count(founder, "prices", tmp_path / "c") == 21
 
 
+def test_an_upload_with_credentials_needs_a_decision(cluster, tmp_path) -> None:
+    seed = tmp_path / "seed"
+    seed.mkdir()
+    for name in ("rows", "id_rsa", ".netrc"):
+        (seed / name).write_text(name)
+    refused = cluster.founder.run_command("state", "upload", "keys", seed)
+    assert refused.code != 0
+    assert "every machine can read all of the state" in refused.stderr
+    succeed(cluster.founder, "state", "upload", "keys", seed, "--exclude", "id_rsa", "--include", seed / ".netrc")
+    succeed(cluster.founder, "state", "download", "keys", tmp_path / "copy")
+    assert {path.name for path in (tmp_path / "copy").iterdir()} == {"rows", ".netrc"}
+
+
 def test_a_failure_keeps_only_its_saves_and_a_refused_final_save_fails(cluster, tmp_path) -> None:
     founder = cluster.founder
     for then in ("coterie state save; exit 1", "exit 1", "mkdir -p data/$(seq -s / 100)"):

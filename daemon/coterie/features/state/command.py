@@ -1,5 +1,6 @@
 """`coterie state`: save a job's progress, and manage the states that pass from run to run."""
 
+import os
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -138,11 +139,21 @@ def download(
 @_state_arguments
 @click.argument("directory", type=click.Path(exists=True, file_okay=False, path_type=Path), required=False)
 @single_option("--version", type=int, metavar="N", help="Roll back to this version, instead of reading a directory.")
+@click.option("--include", multiple=True, metavar="FILE", help="Upload this file although it has credentials.")
+@click.option("--exclude", multiple=True, metavar="PATTERN", help="Keep these files here, as in .gitignore.")
 def upload(
-    socket: Path | None, as_json: bool, directory: Path | None, version: int | None, **selection: str | None
+    socket: Path | None,
+    as_json: bool,
+    directory: Path | None,
+    version: int | None,
+    include: tuple[str, ...],
+    exclude: tuple[str, ...],
+    **selection: str | None,
 ) -> None:
     """Replace the state NAME by DIRECTORY, or by an earlier version."""
     from coterie.features.state.named.directories import upload_directory
+    from coterie.source.seeds import select_seed
+    from coterie.source.selection import Selection
 
     if (directory is None) == (version is None):
         raise click.UsageError("give either a DIRECTORY or --version")
@@ -153,7 +164,8 @@ def upload(
             "/v1/states/rollback", timeout_s=REQUEST_S_MAX, version=version, **query
         )
     else:
-        document = upload_directory(client, query, directory)
+        tree = Selection(Path(os.path.abspath(directory)), exclude, included=include)
+        document = upload_directory(client, query, directory, select_seed(tree, directory))
     if as_json:
         print_json(document)
         return

@@ -3,10 +3,11 @@
 from pathlib import Path
 
 from coterie.features.exec.invocation import SEED_ARTIFACT
-from coterie.features.exec.send.initial_state import list_seed, seed_named_state, select_seed
+from coterie.features.exec.send.initial_state import seed_named_state
 from coterie.features.exec.send.source_archive import pack_source
 from coterie.features.exec.send.standard_input import upload_stdin
 from coterie.features.exec.send.submission import Submission
+from coterie.source.seeds import list_seed, select_seed
 
 
 class SingleSubmission(Submission):

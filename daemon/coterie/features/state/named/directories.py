@@ -73,7 +73,7 @@ def decode_directory(chunks: Iterable[bytes], directory: Path) -> None:
 
 
 def upload_directory(
-    client: "Client", selection: Mapping[str, object], directory: Path, is_skipped: IsSkipped = lambda _: False
+    client: "Client", selection: Mapping[str, object], directory: Path, is_skipped: IsSkipped
 ) -> "NamedStateDocument":
     client.post("/v1/states/check", None, timeout_s=TRANSFER_S_MAX, **selection)  # fail before a long read
     with encode_directory(directory, is_skipped) as tree:
