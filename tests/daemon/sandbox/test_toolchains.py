@@ -7,6 +7,7 @@ import pytest
 
 from coterie.actions.runner.jobs.runner_settings import RunnerSettings, filter_environment
 from coterie.sandbox.isolation import isolation
+from coterie.sandbox.isolation.hidden_entries import find_hidden_entries
 from coterie.sandbox.isolation.isolation import IsolationSettings, build_confinement
 from coterie.sandbox.isolation.toolchains import (
     append_toolchain_bins,
@@ -115,15 +116,25 @@ async def test_tool_can_read_its_installation_directory(tmp_path: Path, home: Pa
 async def test_hidden_files_on_the_search_path_stay_hidden(tmp_path: Path, home: Path, level: str) -> None:
     write_program(home / "bin/.env", "private-1")
     write_program(home / "bin/.config/login", "private-2")
+    write_program(home / "bin/backup/.env", "private-3")
+    write_program(home / "bin/backup/old/.aws/credentials", "private-4")
+    write_program(home / "bin/.linked-1.0/.env", "private-5")
     write_program(home / "bin/plain", "echo plain runs")
     (home / "bin/linked").symlink_to(write_program(home / "bin/.linked-1.0/linked", "echo linked runs"))
     write_program(home / "bin/.tools/listed", "echo listed runs")
     harness = make_harness(tmp_path, f"{home}/bin:{home}/bin/.tools", level)
-    result = await harness.run_steps(f"- run: plain; linked; listed; grep -rs private- {home}/bin/.[ce]* || true")
+    result = await harness.run_steps(f"- run: plain; linked; listed; grep -rsh private- {home}/bin || true")
     assert result.status == "success", harness.log.text
     assert {"plain runs", "linked runs", "listed runs"} <= set(harness.log.lines)
-    assert "private-1" not in harness.log.text
-    assert "private-2" not in harness.log.text
+    assert not [line for line in harness.log.lines if line.startswith("private-")]
+
+
+def test_a_toolchain_on_the_search_path_keeps_the_hidden_files_of_its_packages(home: Path) -> None:
+    top = home / ".local/share/pnpm"
+    write_program(top / "global/5/node_modules/.pnpm/tool/run", "")
+    write_program(top / ".env", "")
+    confinement = build_confinement(IsolationSettings(), home / "work", str(top))
+    assert list(find_hidden_entries(str(top), confinement)) == [f"{top}/.env"]
 
 
 def test_credentials_next_to_toolchains_are_hidden(home: Path) -> None:
