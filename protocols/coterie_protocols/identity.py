@@ -17,6 +17,8 @@ from coterie_protocols.names import PeerId as PeerId
 
 SIGNATURE_BYTES = 64
 _PREFIX = bytes.fromhex("002408011220")  # identity multihash, 36 bytes; protobuf {type: Ed25519, data: 32 bytes}
+PEER_LABEL_PREFIX = "12d3koow"
+"""That prefix makes every peer id begin with these characters, which a label has in lower case."""
 
 # The points of small order (RFC 7748, section 7, as listed in libsodium's ref10). Anyone can forge signatures for such
 # a key, and verifiers disagree on whether to accept them.

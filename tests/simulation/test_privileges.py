@@ -90,6 +90,21 @@ def test_it_gets_the_files_of_a_run_only_while_it_may_take_a_job() -> None:
     simulate(scenario, members=[FOUNDER, SPOT])
 
 
+def test_it_cannot_pose_as_the_machine_that_a_job_names() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        founder = swarm.machines["founder"]
+        label = founder.peer_id.lower()
+        candidates = swarm.machines["spot"].replica.capacity.file_access.candidates
+        candidates.settings = replace(candidates.settings, labels=frozenset({label}))
+        await trio.sleep(DONE_S)
+        assert label in founder.replica.capacity.get_labels(swarm.machines["spot"].peer_id)
+        _, source = await submit(swarm, replace(ANYWHERE, labels=(label,)))
+        await trio.sleep(TASK_S / 2)
+        assert not await is_served(swarm, BlobRequest(source))
+
+    simulate(scenario, members=[FOUNDER, SPOT])
+
+
 @pytest.mark.parametrize("is_granted", [False, True])
 @pytest.mark.parametrize("privilege", PRIVILEGES)
 def test_a_job_that_needs_a_privilege_runs_there_only_with_it(privilege: str, is_granted: bool) -> None:

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
-from coterie_protocols.identity import PeerId
+from coterie_protocols.identity import PEER_LABEL_PREFIX, PeerId
 from coterie_protocols.names import (
     DISPATCHER_LABEL,
     FORMATS_LABEL,
@@ -306,7 +306,7 @@ class Candidates:
         Its peer id counts as a label, so that a job can target one machine. It also has the resource labels that its
         capacity covers.
         """
-        if DISPATCHER_LABEL in labels and self.state.authority.is_temporary(peer):
+        if self.state.authority.is_temporary(peer) and any(_is_reserved(label, peer) for label in labels):
             return False
         if FORMATS_LABEL in labels and peer in self.state.members and self.versions.get_version(peer) < FORMATS_VERSION:
             return False
@@ -405,3 +405,8 @@ class Candidates:
         if self.settings.when_isolated != "stop" and not careful:
             return False
         return bool(self.state.members.keys() - self.state.authority.temporary - {self.me})
+
+
+def _is_reserved(label: str, temporary: PeerId) -> bool:
+    """A temporary member announces its own labels. With another member's id, it would get the runs for that member."""
+    return label == DISPATCHER_LABEL or (label.startswith(PEER_LABEL_PREFIX) and label != temporary.lower())

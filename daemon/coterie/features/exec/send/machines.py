@@ -44,8 +44,8 @@ def select_machines(members: "Sequence[MemberDocument]", options: Options, *, ne
 
 
 def _resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) -> list[str]:
-    """Replace a machine's name by its peer ID, unless some machine has it as a label. Raise UserError."""
-    offered = {label.lower() for member in members for label in member["labels"]}
+    """Replace a machine's name by its peer ID, unless a permanent machine has it as a label. Raise UserError."""
+    offered = {label.lower() for member in members if not member.get("is_temporary") for label in member["labels"]}
     labels: list[str] = []
     for word in (word.strip().lower() for text in texts for word in text.split(",")):
         named = [member["peer"] for member in members if member["name"].lower() == word and word not in offered]
