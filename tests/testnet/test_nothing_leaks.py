@@ -314,6 +314,10 @@ def plant_in_a_package_index(project: Project) -> None:
     script = f"export PIP_INDEX_URL={index}simple; coterie exec --requirements requirements.txt true"
     if "needs your login" not in (output := project.run(script, 1)):
         project.coterie.surprises.append(output)
+    index = project.coterie.server.url + quote(mark("private token in the path of an index"))
+    start = f"export PIP_INDEX_URL={index}/simple; coterie exec --requirements requirements.txt"
+    project.run(f"{start} true", 1)
+    project.run(f"{start} --secret COTERIE_INDEX_LOGIN={index}/simple true", 1)
 
 
 def plant_on_machines(project: Project) -> None:

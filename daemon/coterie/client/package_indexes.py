@@ -4,7 +4,7 @@ import netrc
 import os
 import shutil
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -34,6 +34,8 @@ class ConfiguredIndexes:
 
     installer: Installer
     settings: Settings
+    published: Collection[str] = ()
+    """The locations that a pyproject.toml names, which travels with the project."""
 
     @property
     def needs_uv(self) -> bool:
@@ -43,6 +45,11 @@ class ConfiguredIndexes:
     def list_remote(self) -> list[str]:
         locations = (location for option in LOCATIONS for location in self.settings.get(option, ()))
         return [remove_logins(url).rstrip("/") for url in locations if is_remote(url) and not is_pypi(url)]
+
+    def list_private(self) -> list[str]:
+        """Return the remote indexes that only the caller's own settings name."""
+        published = {remove_logins(url).rstrip("/") for url in self.published}
+        return [url for url in self.list_remote() if url not in published]
 
     def list_guarded(self) -> list[str]:
         """Return the indexes for which the caller has a login."""
@@ -101,9 +108,12 @@ def read_uv_indexes(directory: Path) -> ConfiguredIndexes:
         EXTRA_INDEXES: _read_variables("UV_INDEX", "UV_EXTRA_INDEX_URL"),
         LINKS: list(filter(None, os.environ.get("UV_FIND_LINKS", "").split(","))),
     }
+    published: set[str] = set()
     for path in _list_uv_files(directory):
         try:
             for option, location in _read_uv_file(path):
+                if path.name == "pyproject.toml":
+                    published.add(location)
                 is_url = is_remote(location) or location.startswith("file:")
                 settings.setdefault(option, []).append(location if is_url else str(path.parent / location))
         except (ValueError, KeyError, TypeError, AttributeError, OSError):  # the error could quote a login
@@ -111,7 +121,7 @@ def read_uv_indexes(directory: Path) -> ConfiguredIndexes:
     del settings[INDEX][1:]
     urls = (urlsplit(remove_logins(url)) for option in LOCATIONS for url in settings[option])
     settings[TRUSTED_HOSTS] = [url.netloc for url in urls if url.scheme == "http"]  # only pip insists on HTTPS
-    return ConfiguredIndexes("uv", _select_effective(settings))
+    return ConfiguredIndexes("uv", _select_effective(settings), published)
 
 
 def _read_variables(*names: str) -> list[str]:

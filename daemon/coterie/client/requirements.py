@@ -9,11 +9,13 @@ from pathlib import Path
 from typing import Final
 
 from coterie.client.lock_files import PROJECT_FILE, is_project_lock, is_pylock
+from coterie.client.package_indexes import read_uv_indexes
 from coterie.client.project_indexes import find_in_lines, refuse_unused
 from coterie.client.python_projects import Packages, read_list, read_project, read_pylock, read_script, split_lines
 from coterie.client.relocated_packages import Relocator
 from coterie.formats.generated_steps import LOGIN_SECRET
-from coterie.formats.package_sources import PackageSources, remove_logins
+from coterie.formats.index_tokens import IndexTokens
+from coterie.formats.package_sources import PackageSources, remove_logins, rewrite_requirements
 from coterie.system.input_files import decode_text, read_input_file
 from coterie.system.pip_settings import LOCATIONS, name_variable
 from coterie_protocols.errors import UserError
@@ -59,7 +61,10 @@ def read_requirements(
         settings = packages.indexes.prepare(tree, directory)
         settings = {option: words for option, words in settings.items() if name_variable(option) not in variables}
         sources = replace(sources, settings=settings, guarded=packages.indexes.list_guarded())
-    return sources.append_to(lines)
+    private = read_uv_indexes(directory).list_private()  # a lock that uv has just resolved has their URLs
+    if packages.indexes is not None:
+        private += packages.indexes.list_private()
+    return rewrite_requirements(sources.append_to(lines), IndexTokens(private).hide_in_urls)
 
 
 def _read_path(path: Path, relocator: Relocator) -> Packages:

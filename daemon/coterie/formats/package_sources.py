@@ -6,7 +6,7 @@ import hashlib
 import json
 import re
 import zlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -49,6 +49,13 @@ def split_sources(requirements: Sequence[str]) -> tuple[list[str], PackageSource
         return list(requirements), PackageSources()
     document = zlib.decompress(base64.b64decode(requirements[-1].removeprefix(_PREFIX)))
     return list(requirements[:-1]), PackageSources(**json.loads(document))
+
+
+def rewrite_requirements(requirements: Sequence[str], rewrite: Callable[[str], str]) -> list[str]:
+    """Apply a function to each line, and to the sources as JSON."""
+    lines, sources = split_sources(requirements)
+    rewritten = PackageSources(**json.loads(rewrite(json.dumps(asdict(sources)))))
+    return rewritten.append_to(list(map(rewrite, lines)))
 
 
 def remove_logins(text: str) -> str:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote, urlsplit
 
 from coterie.formats.generated_steps import LOGIN_SECRET
+from coterie.formats.index_tokens import IndexTokens, find_hidden_origin
 from coterie.formats.package_sources import PackageSources, is_pypi, is_remote, remove_logins
 from coterie.generated.local_requirements import read_index_options, to_path
 from coterie.system.pip_settings import (
@@ -51,7 +52,7 @@ class PackageIndexes:
     def _collect_logins(self) -> dict[str, tuple[str, str]]:
         """Return the user and the password for each host. The secret overrides the machine's settings."""
         passed = os.environ.get(LOGIN_SECRET, "").split()
-        if any(remove_logins(url) == url for url in passed):
+        if not all(map(is_remote, passed)):
             raise UserError(f"the secret {LOGIN_SECRET} is not a login for an index", _advise_login("HOST"))
         known = [url for part in (self._own, self._listed) for option in LOCATIONS for url in part.get(option, ())]
         urls = [urlsplit(url) for url in (*known, *passed) if remove_logins(url) != url]
@@ -139,6 +140,24 @@ class PackageIndexes:
                 _add_git_login(env, host, user, password)
             netrc.flush()
             yield env
+
+
+def read_index_tokens() -> IndexTokens:
+    """Return those in the secret and in this machine's settings. Raise UserError."""
+    settings = read_pip_settings()
+    own = (url for option in LOCATIONS for url in settings.get(option, ()))
+    return IndexTokens((*os.environ.get(LOGIN_SECRET, "").split(), *own))
+
+
+def restore_tokens(text: str, tokens: IndexTokens) -> str:
+    """Raise UserError if one is missing."""
+    restored = tokens.restore(text)
+    if origin := find_hidden_origin(restored):
+        raise UserError(
+            f"the path of the package index at {origin} has stayed with you, because it could contain a token",
+            f"pass the index's whole URL as the secret {LOGIN_SECRET}; see docs/guides/packages.md",
+        )
+    return restored
 
 
 def _advise_login(host: str) -> str:

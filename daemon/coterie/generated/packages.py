@@ -8,14 +8,16 @@ import shlex
 import subprocess
 import sys
 import sysconfig
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 
 from coterie.formats.generated_steps import LOGIN_SECRET, NO_DEPENDENCIES
-from coterie.formats.package_sources import PackageSources, digest_code, name_build, split_sources
+from coterie.formats.index_tokens import IndexTokens
+from coterie.formats.package_sources import PackageSources, digest_code, name_build, rewrite_requirements, split_sources
 from coterie.generated.local_requirements import describe_local_requirements
-from coterie.generated.package_indexes import PackageIndexes
+from coterie.generated.package_indexes import PackageIndexes, read_index_tokens, restore_tokens
 from coterie_protocols.errors import UserError
 
 
@@ -45,7 +47,21 @@ def _select_lines(requirements: Sequence[str]) -> tuple[list[str], PackageSource
 
 
 def install(requirements: Sequence[str], directory: Path) -> None:
-    """Create the environment. Raise UserError, after which nothing may use it."""
+    """Create the environment. Raise UserError, after which nothing may use it.
+
+    Other members can read the log, and get the environment as a cache, so neither may have the token of an index.
+    """
+    tokens = read_index_tokens()
+    try:
+        _install(rewrite_requirements(requirements, partial(restore_tokens, tokens=tokens)), directory, tokens)
+    except UserError as error:
+        raise UserError(tokens.hide(error.message), error.hint) from None
+    finally:
+        for record in find_site_packages(directory).glob("*.dist-info/direct_url.json"):
+            record.write_text(tokens.hide_in_urls(record.read_text()))
+
+
+def _install(requirements: Sequence[str], directory: Path, tokens: IndexTokens) -> None:
     import venv
     from tempfile import NamedTemporaryFile
 
@@ -59,18 +75,28 @@ def install(requirements: Sequence[str], directory: Path) -> None:
     command = [*pip, "install", "--disable-pip-version-check", "--no-input", "-c", str(_declare_coterie(directory))]
     if NO_DEPENDENCIES in lines:
         command.append(NO_DEPENDENCIES)
+    if IndexTokens(os.environ.get(LOGIN_SECRET, "").split()):
+        command.append("--no-cache-dir")  # the pages of an index can repeat its token
     with indexes.provide_variables() as env:
         for part in _divide(lines):
             # `-r` is relative to this file.
             with NamedTemporaryFile("w", encoding="utf-8", dir=".", suffix=".txt") as file:
                 file.write("\n".join(part))
                 file.flush()
-                code = subprocess.call([*command, "-r", file.name], env=env)
+                code = _run_pip([*command, "-r", file.name], env, tokens)
             if code:
                 hint = f"see the output of pip; if an index needs a login, pass it as the secret {LOGIN_SECRET}"
                 raise UserError(f"installing the requirements failed with exit code {code}", hint)
     _compare_code(directory, sources)
     _relocate_scripts(python)
+
+
+def _run_pip(command: Sequence[str], env: Mapping[str, str], tokens: IndexTokens) -> int:
+    with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        for line in process.stdout or ():
+            sys.stdout.write(tokens.hide(line.decode(errors="replace")))
+            sys.stdout.flush()
+    return process.returncode
 
 
 def _divide(lines: Sequence[str]) -> list[list[str]]:

@@ -5,6 +5,9 @@ import re
 import stat
 from typing import Final
 
+from coterie.formats.index_tokens import IndexTokens
+from coterie.formats.package_sources import remove_logins
+
 KEY_SEARCH_BYTES: Final = 16 * 1024
 """A key can follow a chain of certificates in its file."""
 _DOTENV: Final = re.compile(r"\.(env|envrc|flaskenv)([^a-z].*)?|.+\.env", re.DOTALL)
@@ -28,7 +31,7 @@ _DER_PRIVATE_KEY: Final = re.compile(
 """PKCS #1, #8 and #12 and SEC 1 begin with a version, and an encrypted key with a password-based algorithm."""
 UV_SETTINGS: Final = "uv.toml"
 _INSTALLER_SETTINGS: Final = tuple(f"/{name}" for name in (UV_SETTINGS, "pip.conf", "pip.ini", ".condarc"))
-_LOGIN: Final = re.compile(rb"https?://[^/\s]+@")
+_URL: Final = re.compile(r"""https?://[^\s"',]+""")
 
 
 def has_credentials_name(name: str) -> bool:
@@ -55,6 +58,10 @@ def has_credentials(path: str, *, is_known_file: bool = False) -> bool:
             os.close(descriptor)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False
-    if path.endswith(_INSTALLER_SETTINGS) and _LOGIN.search(start):
+    if path.endswith(_INSTALLER_SETTINGS) and _has_login(start.decode(errors="replace")):
         return True
     return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start) or _DER_PRIVATE_KEY.match(start))
+
+
+def _has_login(settings: str) -> bool:
+    return remove_logins(settings) != settings or bool(IndexTokens(_URL.findall(settings)))

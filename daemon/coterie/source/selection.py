@@ -154,8 +154,9 @@ class Selection(Outgoing):
         for name in unchecked.difference(allowed):
             if os.path.basename(name) == UV_SETTINGS:  # without it, uv would take the packages from PyPI
                 raise UserError(
-                    f"{self.to_item(name)} has the login for an index, which every machine could read",
-                    "remove the login from it, and pass that as a secret; if the job runs no uv, exclude the file",
+                    f"{self.to_item(name)} has a URL with a login or a possible token, which every machine could read",
+                    "pass that URL as a secret instead; if it is public, commit the file or --include it; "
+                    "if the job runs no uv, exclude the file",
                 )
         return (names - unchecked).union(added, allowed)
 

@@ -270,3 +270,26 @@ def test_a_lock_is_installed_with_the_secret_login(team) -> None:
     requirements = team.read("pyproject.toml")
     assert PASSWORD not in repr(split_sources(requirements))
     assert team.install(requirements, **{LOGIN_SECRET: login}) == "guarded 1.0"
+
+
+@pytest.mark.parametrize("variable", ["PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "UV_INDEX"])
+def test_a_token_in_the_path_of_an_index_is_in_no_run_log_or_environment(team, tmp_path, capfd, variable: str) -> None:
+    team.indexes.publish(PASSWORD, "teamlib", "2.0", origin="tokened")
+    url = team.indexes.url(PASSWORD)
+    settings = {variable: url} if variable == "UV_INDEX" else {variable: url, "UV_DEFAULT_INDEX": ""}
+    requirements = team.read(["teamlib"], **settings)
+    assert PASSWORD not in repr(split_sources(requirements))
+    with pytest.raises(UserError, match="could contain a token"):
+        team.install(requirements)
+    assert team.install(requirements, **{LOGIN_SECRET: url}) == "tokened"
+    assert team.install(requirements, PIP_INDEX_URL=url) == "tokened"
+    assert PASSWORD not in "".join(capfd.readouterr())
+    files = (path for path in (tmp_path / "machine").rglob("*") if path.is_file())
+    assert not [path for path in files if PASSWORD.encode() in path.read_bytes()]
+
+
+def test_the_path_of_an_index_that_the_project_names_needs_no_secret(team) -> None:
+    team.indexes.publish("nightly-builds", "teamlib")
+    team.write("pyproject.toml", PROJECT + f'[[tool.uv.index]]\nurl = "{team.indexes.url("nightly-builds")}"')
+    team.run("uv", "lock")
+    assert team.install(team.read("pyproject.toml")) == "nightly-builds 1.0"

@@ -38,6 +38,7 @@ NAMES = (*DOTENV, "id_rsa", ".netrc", ".npmrc", "a.p12")
 CREDENTIALS = {
     **dict.fromkeys((*NAMES, "credentials.json", ".aws/credentials", ".docker/config.json"), MARK),
     "pip.conf": f"[global]\nindex-url = https://me:{MARK}@pypi.example.org/simple\n",
+    ".condarc": f"channels: [https://conda.example.org/t/{MARK}-token/team]\n",
     "deploy": KEY,
     "server.pem": f"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n{KEY}",
     "account-1234.json": json.dumps({"private_key": KEY}),
@@ -250,7 +251,9 @@ def test_exclusions_filter_items(project, capsys, directory: str, pattern: str, 
 
 def test_the_login_of_an_index_neither_travels_nor_is_dropped_with_its_index(any_project) -> None:
     Path("uv.toml").write_text(f'index-url = "https://me:{MARK}@pypi.example.org"')
-    assert "uv.toml has the login" in refuse("true").message
+    assert "uv.toml has a URL with a login" in refuse("true").message
+    Path("uv.toml").write_text('index-url = "https://pypi.example.org/a-long-token/simple"')
+    assert "possible token" in refuse("true").message
     submit("--exclude uv.toml true")
     assert "uv.toml" not in list_sent()
     Path("uv.toml").write_text('index-url = "https://pypi.example.org"')
