@@ -28,6 +28,7 @@ from coterie_protocols.clock.ops import Submit, TaskSpec
 from coterie_protocols.names import STATE_LABEL
 from coterie_protocols.scheduling.named_state.addresses import SUBMITTED_TOPIC, Address
 from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from simulation.job_state import UNIT_S, run_in_virtual_time, wait_until
 from simulation.memory_streams import MemoryStreams
 from simulation.runner import FakeRunner
@@ -90,8 +91,9 @@ class NamedTeam:
             access = client.node.runs.get_state_access(run, ADDRESS.name)
             writer = Writer(task.run, task.claim, client.node.me, "job")
             lineage = Lineage(client.register, access.address, self.default_branch)
-            project_id = run.submission.op.inputs.get("project", "")
-            keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace(), project_id)
+            inputs = run.submission.op.inputs
+            git = RunMetadata(project=inputs.get("project", ""), project_id=inputs.get("project_id", ""))
+            keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace(), git)
             try:
                 await self._take_turn(keeper, task.claim)
             except ActionFailed as error:
@@ -151,12 +153,17 @@ class NamedTeam:
         return NamedService(self.clients[name])
 
     async def submit(
-        self, name: str = "founder", on: str = "", state: str = ADDRESS.name, project: str = "", **fields
+        self,
+        name: str = "founder",
+        on: str = "",
+        state: str = ADDRESS.name,
+        project: RunMetadata | None = None,
+        **fields,
     ) -> str:
         await self.swarm.until(5)
         labels = (STATE_LABEL, self.swarm.machines[on].peer_id.lower()) if on else (STATE_LABEL,)
         tasks = (TaskSpec("job", "job", (), labels, state=state),)
-        inputs = {"project": project} if project else {}
+        inputs = project.to_map() if project else {}
         op = Submit("a.yml", "push", self.swarm.blob(name), None, inputs, 3.0, "job", "normal", 0, tasks, **fields)
         return await self.get_node(name).submit(op)
 

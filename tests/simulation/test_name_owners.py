@@ -8,6 +8,7 @@ from coterie.features.state.named.name_claims import UNUSED_MS_MAX, NameClaimReq
 from coterie.features.state.named.owners import NameTaken
 from coterie.formats.projects import Project
 from coterie_protocols.errors import TryLater
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from simulation.faults import Partition
 from simulation.named_state import ADDRESS, NamedTeam
 from simulation.test_job_state import NAMES
@@ -19,9 +20,14 @@ __all__ = ["simulate"]
 CUT_OFF = Partition(frozenset({"c"}), frozenset(NAMES) - {"c"}, 40, 100)
 
 
-async def claim(team: NamedTeam, machine: str, project: str, **options: bool) -> str:
+async def claim(team: NamedTeam, machine: str, project: str, **options: bool) -> RunMetadata:
     request = NameClaimRequest(ADDRESS.name, Project(project, project), **options)
-    return (await NameClaims(team.clients[machine]).claim(ADDRESS, request)).project_id
+    view = await NameClaims(team.clients[machine]).claim(ADDRESS, request)
+    return RunMetadata(project=request.project.encode(), project_id=view.project_id)
+
+
+async def run_workflow(team: NamedTeam, project: str) -> str:
+    return await team.finish(await team.submit(project=RunMetadata(project=Project(project, project).encode())))
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -83,5 +89,34 @@ def test_a_name_without_an_owner_or_a_use_goes_to_the_next_project(simulate) -> 
             await claim(team, "a", "shop")
         await trio.sleep(UNUSED_MS_MAX / 1000 + 10)
         await claim(team, "a", "shop")
+
+    simulate(scene)
+
+
+def test_workflows_share_a_name_until_a_command_of_its_first_project_claims_it(simulate) -> None:
+    async def scene(team: NamedTeam) -> None:
+        assert await run_workflow(team, "shop") == "success"
+        assert await run_workflow(team, "news") == "success"
+        with pytest.raises(NameTaken, match="the project shop"):
+            await claim(team, "founder", "news")
+        assert await team.finish(await team.submit(project=await claim(team, "founder", "shop"))) == "success"
+        assert await run_workflow(team, "news") == "failure"
+        assert await run_workflow(team, "shop") == "success"
+        assert await team.finish(await team.submit()) == "success"  # as release 0.7.0 has registered it
+        assert len(team.newest) == 5
+
+    simulate(scene)
+
+
+def test_a_workflow_gets_a_name_whose_state_was_removed(simulate) -> None:
+    async def scene(team: NamedTeam) -> None:
+        await team.swarm.until(5)
+        assert await team.finish(await team.submit(project=await claim(team, "founder", "shop"))) == "success"
+        await team.get_service().remove(ADDRESS)
+        team.acknowledged = [()]
+        assert await run_workflow(team, "news") == "success"
+        assert await run_workflow(team, "news") == "success"
+        with pytest.raises(NameTaken, match="the project news"):
+            await claim(team, "founder", "shop")
 
     simulate(scene)

@@ -9,6 +9,15 @@ from support.real_daemon import ThreeDaemonCluster
 pytestmark = [pytest.mark.daemons, pytest.mark.slow, pytest.mark.needs_sandbox]
 
 ADD = ("sh", "-c", 'echo "$1" >>data/rows; cat data/rows', "sh")
+WORKFLOW = """
+on: workflow_dispatch
+jobs:
+  add:
+    runs-on: ubuntu-latest
+    steps:
+      - {uses: coterie/state@v1, with: {path: data, name: ledger}}
+      - run: echo workflow >>data/rows
+"""
 
 
 @pytest.fixture(scope="module")
@@ -45,6 +54,29 @@ def test_another_project_gets_a_state_only_by_taking_it_over(shop, news) -> None
     shop.run(*state, *ADD, "shop", code=2)
     assert "belongs to" in shop.run("--resume", failed, code=1)[1]
     assert news.run(*state, *ADD, "again")[0] == b"shop\nnews\nagain\n"
+
+
+def test_only_the_projects_own_workflows_use_the_state_of_its_command(shop, news) -> None:
+    state = ("--name", "ledger", "--state", "data")
+    shop.run(*state, *ADD, "shop")
+    for user in (shop, news):
+        user.write("add.yml", WORKFLOW)
+    refused = news.daemon.run_command("submit", news.tree / "add.yml", "--watch")
+    assert refused.code == 1
+    assert "belongs to the project" in refused.stdout + refused.stderr
+    assert shop.daemon.run_command("submit", shop.tree / "add.yml", "--watch").code == 0
+    assert shop.run(*state, "cat", "data/rows")[0] == b"shop\nworkflow\n"
+
+
+def test_a_workflow_and_a_command_of_two_projects_do_not_replace_each_others_schedule(shop, news) -> None:
+    news.write("add.yml", WORKFLOW)
+    register = ("workflow", "register", news.tree / "add.yml", "--name")
+    shop.run("--name", "command", "--cron", "0 3 1 1 *", "true")
+    assert "belongs to" in news.daemon.run_command(*register, "command").stderr
+    assert list_crons(shop, "command") == ["0 3 1 1 *"]
+    assert news.daemon.run_command(*register, "workflow").code == 0
+    assert "belongs to" in shop.run("--name", "workflow", "--cron", "0 3 1 1 *", "true", code=2)[1]
+    assert list_crons(shop, "workflow") == []
 
 
 def test_a_clone_continues_the_state(shop, news) -> None:

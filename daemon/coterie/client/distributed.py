@@ -11,6 +11,8 @@ from coterie.client.request import PreparedWorkflow, upload_tree
 from coterie.client.run import Run
 from coterie.formats.documents import RunDocument
 from coterie.formats.generated_steps import LOGIN_SECRET
+from coterie.source.project import identify_project
+from coterie_protocols.names import STATE_ACTION
 
 if TYPE_CHECKING:
     from coterie.client.map_sources import MapSources
@@ -96,6 +98,9 @@ def submit_plan(
     if len(document) > INLINE_WORKFLOW_BYTES_MAX:
         payload["workflow"] = sender.store.put_json(document)
     sender.store.close()
+    git = {"kind": plan.kind}
+    if STATE_ACTION in plan.text:  # asking Git would delay every map
+        git["project"] = identify_project(prepared.tree).encode()
     request: Document = {
         "file": f"{prepared.spec.id}.yml",
         "text": plan.text,
@@ -103,7 +108,7 @@ def submit_plan(
         "care": care,
         "payload": {KEY: payload},
         "priority": priority,
-        "git": {"kind": plan.kind},
+        "git": git,
         **(secrets.request_fields if secrets else {}),
     }
     if with_source:

@@ -37,6 +37,7 @@ def register_scheduled(
     from coterie.engine.distributed.document import choose_kind
     from coterie.engine.distributed.scheduled import build_scheduled_workflow
     from coterie.engine.planning.spec_document import spec_from_json
+    from coterie.source.project import identify_project
 
     if schedule.python and prepared.requirements:
         raise UserError("register: requirements are installed for the daemon's interpreter", "omit python=")
@@ -65,7 +66,7 @@ def register_scheduled(
     submit: Document = {
         "file": f"{prepared.spec.id}.yml",
         "text": text,
-        "git": {"kind": kind},
+        "git": {"kind": kind, "project": identify_project(prepared.tree).encode()},
         "priority": prepared.spec.priority if priority is None else priority,
     }
     if tree is not None:

@@ -1,4 +1,4 @@
-"""Tells whether two commands come from the same project."""
+"""Tells whether two runs come from the same project."""
 
 import hashlib
 from dataclasses import dataclass, replace
@@ -21,6 +21,9 @@ class Project:
     def id(self) -> str:
         return hash_mark(f"{self.directory} {self.origin} {self.root}")
 
+    def encode(self) -> str:
+        return f"{self.directory}:{self.origin}:{self.root}:{self.label}"
+
     def is_same(self, other: "Project") -> bool:
         """A fork has the same first commit, and a directory can get another repository, so neither is proof."""
         if self.origin and self.origin == other.origin:
@@ -35,6 +38,15 @@ class Project:
         if self.directory != other.directory:
             return self
         return replace(other, origin=other.origin or self.origin, root=other.root or self.root)
+
+
+def parse_project_untrusted(text: str) -> Project | None:
+    """Reverse `Project.encode`. A run of release 0.7.0 has no project, and neither has that of a repository."""
+    try:
+        directory, origin, root, label = text.split(":", 3)
+    except ValueError:
+        return None
+    return Project(label, directory, origin, root)
 
 
 def hash_mark(text: str) -> str:

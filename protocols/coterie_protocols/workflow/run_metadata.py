@@ -155,6 +155,8 @@ class RunMetadata(_StringMap):
     """Like `called_commits`, with `FULL_REF@SERVER` as values. Releases before 0.5.0 do not record it."""
     kind: str = _entry()
     """The `RunKind` of a generated workflow. Reruns and the runs of a registration inherit it."""
+    project: str = _entry()
+    """The project that has submitted or registered the run. SPEC.md has the format, under "Owners"."""
     project_id: str = _entry()
     """The project of a command that has claimed the name of its state or its schedule."""
     requester: str = _entry()

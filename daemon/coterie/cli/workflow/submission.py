@@ -65,6 +65,7 @@ def build_submission(
     from coterie.client.request import upload_tree
     from coterie.source.git.changes import simulate_ref_event
     from coterie.source.git.git_command import find_source_root, query_git
+    from coterie.source.project import identify_project
     from coterie.source.requirements import has_action_lock, uses_actions
     from coterie.system.input_files import read_workflow_text
     from coterie_protocols.workflow.planning.run_options import check_matrix
@@ -91,6 +92,7 @@ def build_submission(
     changes = find_trial_changes(root, value_files) if git.sha else []
     if changes and not for_registration:
         git = git.with_uncommitted_changes()
+    git |= RunMetadata(project=identify_project(root).encode())
     if for_registration and git.sha:
         git |= RunMetadata(root_commit=query_git(root, "rev-list", "--first-parent", "--max-parents=0", "HEAD"))
     request: dict[str, object] = {

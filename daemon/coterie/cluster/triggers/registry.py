@@ -1,5 +1,6 @@
 """Registers, lists and reads the workflows that start automatically."""
 
+import shlex
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -23,6 +24,7 @@ from coterie.cluster.triggers.registered_repositories import (
     qualify_name,
 )
 from coterie.cluster.triggers.views import InputsView, InputView, RegistrationView, ScheduleView
+from coterie.formats.projects import parse_project_untrusted
 from coterie.formats.short_names import matches_path
 from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
@@ -131,6 +133,8 @@ class WorkflowRegistry:
         blob = self._blobs.put(encode_registration(self.submitter.build_registration(submit, shared=shared)))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
         existing = self._node.coterie.registrations.get(name)
+        if existing is not None and (listener := self._read_stored_listener(existing)):
+            _require_same_project(name, submit.git, listener.git)
         if shared and existing is not None and existing.op.shared and WORKFLOW_RUN in existing.op.events:
             # A run may have ended before this takeover or commit, without anyone having seen that yet.
             op = replace(op, listening_since_ms=existing.listening_since_ms)
@@ -230,6 +234,20 @@ class WorkflowRegistry:
         node, author = self._node, registration.header.author
         is_vouched = author == node.me or node.coterie.repositories.is_poller(author)
         return listener if is_vouched else replace(listener, git=listener.git.without_fetch())
+
+
+def _require_same_project(name: str, git: RunMetadata, registered: RunMetadata) -> None:
+    """Raise UserError if a workflow would replace the command of another project, or the other way around.
+
+    Workflows share their names. Between two commands, the voters have already decided.
+    """
+    project = parse_project_untrusted(git.project)
+    owner = parse_project_untrusted(registered.project)
+    if project and owner and bool(git.project_id) != bool(registered.project_id) and not owner.is_same(project):
+        raise UserError(
+            f"the name {name} belongs to a schedule of the project {owner.label}",
+            f"choose another --name, or first run: coterie unregister {shlex.quote(name)}",
+        )
 
 
 def _validate_registration(request: SubmitRequest) -> Plan:

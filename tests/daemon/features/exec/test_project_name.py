@@ -5,8 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.features.exec.send import project_name
-from coterie.features.exec.send.project_name import identify_project
+from coterie.source.project import identify_project
 from support.exec_changes import shell
 
 COMMIT = "git -c user.name=a -c user.email=a@example.org commit -q --allow-empty -m"
@@ -58,7 +57,7 @@ def test_outside_git_a_project_is_a_directory_on_one_machine(tmp_path: Path, mon
     assert not are_same(tmp_path, tmp_path / "b")
     here = identify_project(tmp_path)
     assert here.is_same(identify_project(tmp_path))
-    monkeypatch.setattr(project_name, "_identify_machine", lambda: "other")
+    monkeypatch.setattr("coterie.source.project._identify_machine", lambda: "other")
     assert not here.is_same(identify_project(tmp_path))
 
 

@@ -29,7 +29,7 @@ class Submission(ABC):
         self._uploads = Uploads(
             client, self._files.tree, scratch, is_dry_run=options.dry_run, is_scheduled=bool(options.cron)
         )
-        self._project_id = ""
+        self._project = RunMetadata()
 
     @abstractmethod
     def list_commands(self, count: int) -> list[list[str]]:
@@ -48,7 +48,7 @@ class Submission(ABC):
         checks = self._command.checks
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
         git |= RunMetadata(kind="list" if self._options.has_items else "command")
-        git |= RunMetadata(project_id=self._project_id).drop_empty()
+        git |= self._project
         if not self._options.cron:
             git = git.with_uncommitted_changes()  # a trial run, which neither reports on a commit nor notifies
         return {
@@ -65,4 +65,4 @@ class Submission(ABC):
         if self._options.claims_name:
             from coterie.features.exec.send.project_name import claim_name
 
-            self._project_id = claim_name(self._client, self._options, self._files.tree.root)
+            self._project = claim_name(self._client, self._options, self._files.tree.root)

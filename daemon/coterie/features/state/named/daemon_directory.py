@@ -68,6 +68,6 @@ def open_daemon_directory(
     if not access.restriction:
         writer = Writer(task.run, task.claim, node.me, hash_json(task.task)[:16])
         lineage = Lineage(client.register, access.address, "")
-        project_id = decode_submission_untrusted(blobs.read_bytes(task.plan)).git.project_id
-        keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace(), project_id)
+        git = decode_submission_untrusted(blobs.read_bytes(task.plan)).git
+        keeper = TurnKeeper(client, lineage, access, writer, task.task, JobTrace(), git)
     return DaemonDirectory(keeper, StateDirectory(path.parent, (path.name,), may_be_mapped=False), write)

@@ -11,6 +11,7 @@ from coterie.features.state.named.holder import NAMED_STATE_SERVICE, Holder
 from coterie.features.state.named.keeper import TAINTED, Reader, TurnKeeper
 from coterie.features.state.named.lineage import Lineage
 from coterie.features.state.named.name_claims import NameClaims
+from coterie.features.state.named.owners import require_owner
 from coterie.features.state.named.record import Writer
 from coterie.features.state.named.register import Register
 from coterie.features.state.named.routes import add_change_routes, add_claim_route, add_query_routes
@@ -53,14 +54,17 @@ def build_named_keeper(client: NamedClient, name: str, call: ActionCall, attempt
         raise TryLater("the run is no longer valid")
     access = node.runs.get_state_access(run, name)
     address = access.address
+    is_reader = bool(access.restriction) or call.trace.is_run_tainted()
     try:
         client.register.read(address)
+        if is_reader:  # a writer checks this once it has its turn
+            require_owner(client.register, address, call.submission.git)
     except UserError as error:
         raise ActionFailed(error.describe()) from None
     if address.repository_id and (not address.ref or len(address.subject) > SUBJECT_CHARS_MAX):
         raise ActionFailed(f"the state's name and the ref must have fewer than {SUBJECT_CHARS_MAX} characters together")
     lineage = Lineage(client.register, address, call.submission.git.default_branch)
-    if access.restriction or call.trace.is_run_tainted():
+    if is_reader:
         return Reader(client, name, (address, *lineage.list_seeds()), access.restriction or TAINTED)
     writer = Writer(attempt.run, attempt.claim, node.me, hash_json(attempt.task)[:16])
-    return TurnKeeper(client, lineage, access, writer, attempt.claimed_task, call.trace, call.submission.git.project_id)
+    return TurnKeeper(client, lineage, access, writer, attempt.claimed_task, call.trace, call.submission.git)

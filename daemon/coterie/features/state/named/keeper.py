@@ -14,7 +14,7 @@ from coterie.features.state.database import StateDatabase
 from coterie.features.state.keeper import UNCHANGED, Outcome, TakeSnapshot, TurnLost, Unpack
 from coterie.features.state.named.client import AnsweredCopy, NamedClient
 from coterie.features.state.named.lineage import Lineage
-from coterie.features.state.named.owners import NameTaken, require_owner
+from coterie.features.state.named.owners import NameTaken, choose_workflow_owner, locate_owner, require_owner
 from coterie.features.state.named.record import Basis, Record, Revision, Version, Writer
 from coterie.features.state.named.survey import Unavailable, format_arguments
 from coterie.features.state.snapshots import Snapshot
@@ -24,6 +24,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.names import RUN_CHARS_SHOWN, PeerId, RunId
 from coterie_protocols.scheduling.named_state.access import Access
 from coterie_protocols.scheduling.named_state.addresses import Address
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 RETRY_INTERVAL_S: Final = 2.0
 DECISION_S_MAX: Final = 20.0
@@ -114,9 +115,9 @@ class TurnKeeper:
         writer: Writer,
         task: str,
         trace: JobTrace,
-        project_id: str = "",
+        git: RunMetadata,
     ) -> None:
-        self._project_id = project_id
+        self._git = git
         self._client = client
         self._register = client.register
         self._node = client.node
@@ -150,8 +151,7 @@ class TurnKeeper:
         predecessor = self._lineage.find_predecessor()  # this turn makes its own state the origin
         record = await _persist(self._begin_turn, self._address.name, write)
         try:
-            # The decision of this turn has brought all earlier ones with it, including any about the name's owner.
-            require_owner(self._register, self._address, self._project_id)
+            await _persist(self._settle_owner, self._address.name, write)
         except NameTaken as error:
             await self.end_turn()
             raise ActionFailed(error.describe()) from None
@@ -177,6 +177,17 @@ class TurnKeeper:
             )
         summary = _describe_version(record.current) + self._describe_saver(record.current, record.saved_by)
         return Outcome(f"State {self._address.name} restored: {summary}.", warning)
+
+    async def _settle_owner(self) -> None:
+        """Raise NameTaken. The decision of this turn has brought all earlier ones about the name's owner with it."""
+        while True:  # each further round follows the decision of another claim
+            require_owner(self._register, self._address, self._git)
+            owner = choose_workflow_owner(self._register, self._address, self._git, self._access.owner)
+            if owner is None:
+                return
+            known = self._register.read(locate_owner(self._address))
+            if await read_settled(self._client, known.address) == known:
+                await ask_voters(self._client, partial(self._register.replace, known, owner))
 
     def _describe_saver(self, version: Version, saver: str) -> str:
         """Name the machine whose run or upload has made a version, unless it owns this run too."""

@@ -50,7 +50,7 @@ class NameClaims:
         Nothing checks a registration later, so the voters confirm each claim for a schedule.
         """
         known = parse_owner_untrusted(self._register.read(locate_owner(state)))
-        if known and known.project.is_same(request.project) and not request.schedule:
+        if known and known.id and known.project.is_same(request.project) and not request.schedule:
             is_current = known.project.complete(request.project) == known.project and self._is_in_use(state)
             if is_current or self._register.find_obstacle():
                 return NameClaimView(known.id)
@@ -72,7 +72,7 @@ class NameClaims:
         if rival is not None and not request.take_over:
             raise NameTaken(state.name, taken_from)
         owner = parse_owner_untrusted(base)
-        if owner is not None and owner.project.is_same(request.project):
+        if owner is not None and owner.id and owner.project.is_same(request.project):
             owner = replace(owner, project=owner.project.complete(request.project))
         else:
             owner = Owner(request.project.id, request.project, self._node.me)
