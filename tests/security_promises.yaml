@@ -538,6 +538,9 @@
       tests:
         - test_it_reads_nothing_of_the_past
         - test_random_faults_give_it_no_file_that_it_may_not_read
+        - test_random_faults_give_it_no_named_state
+        - test_random_faults_encrypt_no_shared_secret_for_it
+        - test_it_cannot_pose_as_the_machine_that_a_job_names
         - test_an_artifact_passes_between_them_but_naming_an_old_file_gives_no_access
         - test_secrets_are_encrypted_only_for_those_with_the_privilege
         - test_the_voters_grant_no_protected_job_to_a_machine_that_ignores_its_restrictions

@@ -15,12 +15,16 @@ from coterie.cluster.secrets.recipients import list_registration_readers, list_r
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores
+from coterie.features.state.named import holder
+from coterie.features.state.named.survey import Unavailable
+from coterie.node.peer.peer import Peer
 from coterie.node.ports.network import Unreachable
 from coterie.node.transfer.fetch_access import RestrictedFetches
 from coterie_protocols.clock.ops import Artifact, RunFacts, RunId, TaskSpec
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
+from coterie_protocols.membership.authority import Authority
 from coterie_protocols.policy import Policy
 from coterie_protocols.privileges import PRIVILEGES, format_privilege_labels
 from coterie_protocols.scheduling.claims.candidates import Candidates
@@ -31,8 +35,9 @@ from simulation import runner
 from simulation.checkers import CheckFailed
 from simulation.deployments import build_submit
 from simulation.faults import Crash
+from simulation.named_state import ADDRESS, NamedTeam
 from simulation.scenario import random_faults
-from simulation.swarm import Member, Swarm
+from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_finality import TASK_S, describe, look, simulate
 from support.nightly import mark_nightly
 
@@ -279,3 +284,82 @@ def test_the_check_fails_if_the_holders_do_not_enforce_the_rule(monkeypatch) -> 
     monkeypatch.setattr(RestrictedFetches, "_may_read", lambda *_: True)
     with pytest.raises(CheckFailed, match="was served a file"):
         simulate_greedy_machine(1)
+
+
+def simulate_shared_secrets(seed: int, directory: Path) -> None:
+    """Under random faults, an admin keeps replacing secrets, and the members re-encrypt them for those that join."""
+    late = Member("late", joins_at_s=70)
+    granted = replace(OTHER, privileges=("secrets",), joins_at_s=50)
+    members = [FOUNDER, Member("b"), Member("c"), replace(SPOT, joins_at_s=30), granted, late]
+    faults = random_faults(Random(f"{seed}/secrets"), ["b", "c"])
+    swarm = Swarm(SwarmSettings(seed=seed), members, faults)
+
+    def open_store(name: str) -> SharedStore:
+        return SharedStore(swarm.machines[name].peer.node, swarm.machines[name].settings.key)
+
+    async def reseal(name: str, peer: Peer) -> None:
+        await SharedStore(peer.node, swarm.machines[name].settings.key).reseal_forever(peer.node)
+
+    async def scene(swarm: Swarm) -> None:
+        await swarm.until(10)
+        founder = swarm.machines["founder"]
+        stores = ValueStores.in_directory(directory, founder.wall_ms)
+        service = SharedValueService(founder.peer.node, open_store("founder"), stores, founder.wall_ms)
+        rng = Random(seed)
+        await service.set_value("secret", "", "", "OLD", "from before they joined")
+        for number in range(20):
+            await trio.sleep(5)
+            await service.set_value("secret", "", rng.choice(("", "production")), "KEY", f"value {number}")
+        await swarm.wait_for_quiescence()
+        await trio.sleep(DONE_S)
+        records = open_store("spot").records.read_all().values()
+        assert len(records) == 3
+        if open_store("spot").list_readable_by(swarm.machines["spot"].peer_id):
+            raise CheckFailed("a secret was encrypted for a temporary machine")
+        assert not any(map(open_store("spot").decrypt, records))
+        for name in ("other", "late"):
+            assert all(map(open_store(name).decrypt, records))
+
+    for name, machine in swarm.machines.items():
+        machine.companions.append(partial(reseal, name))
+    swarm.run(scene)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [1, 2, 3, *mark_nightly(range(4, 40))])
+def test_random_faults_encrypt_no_shared_secret_for_it(tmp_path: Path, seed: int) -> None:
+    simulate_shared_secrets(seed, tmp_path)
+
+
+@pytest.mark.slow
+def test_the_check_fails_if_the_members_encrypt_for_every_worker(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(Authority, "lacks_privilege", lambda *_: False)
+    with pytest.raises(CheckFailed, match="was encrypted"):
+        simulate_shared_secrets(1, tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_enforced", [True, False])
+@pytest.mark.parametrize("seed", [1, 2, *mark_nightly(range(3, 20))])
+def test_random_faults_give_it_no_named_state(tmp_path: Path, monkeypatch, seed: int, is_enforced: bool) -> None:
+    if not is_enforced:
+        monkeypatch.setattr(holder, "require_state_privilege", lambda *_: None)
+    faults = random_faults(Random(f"{seed}/state"), ["b", "c"])
+    swarm = Swarm(SwarmSettings(seed=seed), [FOUNDER, Member("b"), Member("c"), SPOT], faults)
+    team = NamedTeam(swarm, tmp_path, monkeypatch, saves=1)
+    fetched: list[int] = []
+
+    async def scene(_: Swarm) -> None:
+        for _ in range(6):
+            assert await team.finish(await team.submit()) == "success"
+            client = team.clients["spot"]  # it asks as a modified daemon would
+            base = client.register.read(ADDRESS)
+            if version := base.record.current:
+                with suppress(Unavailable):
+                    await client.fetch(await client.survey(base), version)
+                    fetched.append(version.number)
+        assert team.clients["spot"].register.read(ADDRESS).record.current
+
+    swarm.run(scene)
+    assert bool(fetched) != is_enforced
+    assert not any(attempt.machine == "spot" for attempt in swarm.journal.attempts)
