@@ -37,7 +37,7 @@ from simulation.deployments import build_submit
 from simulation.faults import Crash
 from simulation.named_state import ADDRESS, NamedTeam
 from simulation.scenario import random_faults
-from simulation.swarm import Member, Swarm, SwarmSettings
+from simulation.swarm import Member, Swarm, SwarmSettings, create_coterie
 from simulation.test_finality import TASK_S, describe, look, simulate
 from support.nightly import mark_nightly
 
@@ -97,17 +97,13 @@ def test_it_gets_the_files_of_a_run_only_while_it_may_take_a_job() -> None:
 
 def test_it_cannot_pose_as_the_machine_that_a_job_names() -> None:
     async def scenario(swarm: Swarm) -> None:
-        founder = swarm.machines["founder"]
-        label = founder.peer_id.lower()
-        candidates = swarm.machines["spot"].replica.capacity.file_access.candidates
-        candidates.settings = replace(candidates.settings, labels=frozenset({label}))
-        await trio.sleep(DONE_S)
-        assert label in founder.replica.capacity.get_labels(swarm.machines["spot"].peer_id)
+        assert label == swarm.machines["founder"].peer_id.lower()
         _, source = await submit(swarm, replace(ANYWHERE, labels=(label,)))
         await trio.sleep(TASK_S / 2)
         assert not await is_served(swarm, BlobRequest(source))
 
-    simulate(scenario, members=[FOUNDER, SPOT])
+    label = create_coterie(0).founder.peer_id.lower()
+    simulate(scenario, members=[FOUNDER, replace(SPOT, labels=frozenset({label}))])
 
 
 @pytest.mark.parametrize("is_granted", [False, True])
