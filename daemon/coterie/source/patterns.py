@@ -2,10 +2,10 @@
 
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 
 class Pattern(NamedTuple):
@@ -47,6 +47,15 @@ class Patterns:
         self._last_first = list(patterns)[::-1]
         self._directories = {"": False}
 
+    @classmethod
+    def parse(cls, lines: Iterable[str]) -> Self:
+        """Like Git, pass over invalid patterns."""
+        patterns: list[Pattern | None] = []
+        for line in lines:
+            with suppress(ValueError):
+                patterns.append(parse_pattern(line))
+        return cls(filter(None, patterns))
+
     def __bool__(self) -> bool:
         return bool(self._last_first)
 
@@ -67,10 +76,11 @@ class Patterns:
 
 
 class IgnoreFiles:
-    """The `.gitignore` files of a tree that is not a Git repository."""
+    """The `.gitignore` files of a tree that is not a Git repository. `counts` selects them by name."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, counts: Callable[[str], bool] = lambda _: True) -> None:
         self._root = root
+        self._counts = counts
         self._rules: dict[str, list[tuple[str, Patterns]]] = {}
 
     def ignores(self, name: str, *, is_directory: bool) -> bool:
@@ -85,16 +95,14 @@ class IgnoreFiles:
         """Return this directory and its parents with their patterns, nearest first. Those without any are omitted."""
         if directory not in self._rules:
             outer = self._list_rules(directory.rpartition("/")[0]) if directory else []
-            own = self._read(self._root / directory / ".gitignore")
+            own = self._read(os.path.join(directory, ".gitignore"))
             self._rules[directory] = [(directory, own), *outer] if own else outer
         return self._rules[directory]
 
-    def _read(self, path: Path) -> Patterns:
-        """Like Git, pass over a file that cannot be read, and over invalid patterns."""
-        if not os.path.isfile(path) or not os.access(path, os.R_OK):
+    def _read(self, name: str) -> Patterns:
+        """Like Git, pass over a file that cannot be read."""
+        path = self._root / name
+        if not self._counts(name) or not os.path.isfile(path) or not os.access(path, os.R_OK):
             return Patterns(())
-        patterns: list[Pattern | None] = []
-        for line in os.fsdecode(path.read_bytes()).removeprefix("\ufeff").split("\n"):
-            with suppress(ValueError):
-                patterns.append(parse_pattern(line.removesuffix("\r")))
-        return Patterns(filter(None, patterns))
+        lines = os.fsdecode(path.read_bytes()).removeprefix("\ufeff").split("\n")
+        return Patterns.parse(line.removesuffix("\r") for line in lines)

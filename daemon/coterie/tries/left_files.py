@@ -4,20 +4,17 @@ import os
 import re
 import shlex
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from coterie.generated.outside_writes import is_packaged
+from coterie.source.patterns import IgnoreFiles, Patterns
 from coterie.source.walker import walk
 from coterie.system.file_clock import read_file_clock_ns
 from coterie.tries.place import Place
 from coterie.tries.private_paths import PRIVATE_PREFIX, is_private
 from coterie.tries.set_up import SetUp
 from coterie.tries.tree import BYTECODE_DIR, Tree, iter_ancestry, read_content
-
-if TYPE_CHECKING:
-    from pathspec import GitIgnoreSpec
 
 NAMES_MAX: Final = 5
 NAME_CHARS_MAX: Final = 200
@@ -84,7 +81,9 @@ class LeftFileFinder:
         self._covered = set(rules.covered)
         self._home_directories = {path.name for path in home.iterdir() if path.is_dir()}
         self._home_files = self._stamp_home()
-        self._ignore_rules: dict[str, GitIgnoreSpec] = {}
+        self._ignore_files = IgnoreFiles(set_up.top, counts=set_up.travelled.__contains__)
+        self._discarded = Patterns.parse(pattern.removeprefix("./") for pattern in rules.discard)
+        self._included = Patterns.parse("*" if pattern == "." else f"/{pattern}" for pattern in rules.included)
 
     def _stamp_home(self) -> dict[str, Stamp | None]:
         names = (name for name in os.listdir(self._home) if name not in self._home_directories)
@@ -152,46 +151,17 @@ class LeftFileFinder:
         return LeftFile(self._show(name), name, top / name, is_ignored)
 
     def _is_ignored(self, top: Path, name: str) -> bool:
-        """The nearest rule decides. A file that the try has written itself has no rules that count."""
-        for directory in reversed(("", *(f"{part}/" for part in iter_ancestry(name)))):
-            if f"{directory}.gitignore" not in self._set_up.travelled:
-                continue
-            if directory not in self._ignore_rules:
-                path = top / directory / ".gitignore"
-                lines = os.fsdecode(path.read_bytes()).splitlines() if path.is_file() else []
-                self._ignore_rules[directory] = _parse_patterns(lines)
-            verdict = self._ignore_rules[directory].check_file(_mark(name.removeprefix(directory), top / name)).include
-            if verdict is not None:
-                return verdict
-        return False
-
-    @cached_property
-    def _discarded(self) -> "GitIgnoreSpec":
-        return _parse_patterns(pattern.removeprefix("./") for pattern in self._rules.discard)
+        parts = iter_ancestry(name)
+        return any(self._ignore_files.ignores(part, is_directory=os.path.isdir(top / part)) for part in parts)
 
     def _is_discarded(self, shown: str, path: Path) -> bool:
-        return bool(self._rules.discard) and self._discarded.match_file(_mark(shown, path))
+        return bool(self._discarded) and self._discarded.matches(shown.removeprefix("/"), is_directory=path.is_dir())
 
     def is_discarded(self, top: Path, name: str) -> bool:
         return self._is_discarded(self._show(name), top / name)
 
-    @cached_property
-    def _included(self) -> "GitIgnoreSpec":
-        return _parse_patterns("*" if pattern == "." else f"/{pattern}" for pattern in self._rules.included)
-
     def is_included(self, name: str) -> bool:
-        return bool(self._rules.included) and self._included.match_file(name)
-
-
-def _parse_patterns(lines: Iterable[str]) -> "GitIgnoreSpec":
-    from pathspec import GitIgnoreSpec  # slow to import
-
-    return GitIgnoreSpec.from_lines(lines, backend="simple")
-
-
-def _mark(name: str, path: Path) -> str:
-    """A pattern with a final slash matches only a name that has one."""
-    return f"{name}/" if path.is_dir() else name
+        return self._included.matches(name)
 
 
 def _is_environment(directory: Path) -> bool:
