@@ -356,6 +356,23 @@ def test_an_input_that_the_script_names_counts_for_all_items(user) -> None:
     assert "1 result is stale, because in/a has changed" in scale(user, code=2)[1]
 
 
+@pytest.mark.parametrize("jobs", ["1", "2"])
+def test_an_input_that_another_item_imports_counts(user, jobs) -> None:
+    """With one job, `a` has left its bytecode before `b` imports it."""
+    user.write("lib/a.py", "value = 1")
+    user.write("lib/b.py", "from lib.a import value")
+    user.write("lib/c.py", "value = 3")
+    shell(user.tree, "git init -q && git add -A")
+    program = "import sys; print(__import__('lib.' + sys.argv[1], fromlist=['value']).value)"
+    command = ("--each-file", "lib/*.py", "--done", "lib.done", "--jobs", jobs, "python3", "-c", program, "{/.}")
+    assert redirect(user, "w", *command)[0] == "1\n1\n3\n"
+    user.write("lib/c.py", "value = 4")
+    assert redirect(user, "w", *command)[0] == "1\n1\n4\n"
+    user.write("lib/a.py", "value = 2")
+    assert "1 result is stale, because lib/a.py has changed" in redirect(user, "w", *command, code=2)[1]
+    assert redirect(user, "w", *REDO, *command)[0] == "2\n2\n4\n"
+
+
 def test_chunks_of_standard_input_are_done_once(user) -> None:
     for expected in (b"a\nb\n", b""):
         with (user.tree / "list").open() as stdin:

@@ -345,8 +345,20 @@ def test_what_a_server_opens_counts(user, options) -> None:
     assert ("README" in opened) == bool(options), "only a copy of the checkout makes every file count"
 
 
+@pytest.mark.parametrize("options", ["", "--discard pages/", "--branch tried", "--setup 'cat pages/c'"])
+def test_an_input_counts_if_anything_but_its_own_item_opens_it(user, options) -> None:
+    for name in "abcdef":
+        user.write(f"pages/{name}", "")
+    shell(user.tree, "git init -q && git add . && git commit -qm first")
+    script = 'cat "$1"; [ "${1##*/}" != f ] || cat "${1%f}b"'
+    if options.startswith(("--discard", "--branch")):
+        script += '; echo edited >>"$1"'
+    _, stderr = run_list(user, f"--done ../record --each-file 'pages/*' {options}", script)
+    assert fetch_opened(user, stderr) == ({"pages/b", "pages/c"} if "--setup" in options else {"pages/b"})
+
+
 @on("bwrap")
-def test_named_inputs_are_not_watched(user) -> None:
+def test_no_try_sees_the_list_of_inputs(user) -> None:
     user.write("src/input", "")
     shell(user.tree, "git init -q && git add . && git commit -qm first")
     _, stderr = run_list(user, "--done ../record --each-file src/input", f"cat src/*; [ ! -e {INPUTS_FILE} ]")

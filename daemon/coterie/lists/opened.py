@@ -11,6 +11,8 @@ from urllib.parse import quote, unquote_to_bytes
 
 OPENED_BYTES_MAX: Final = 512 * 1024
 """Of all encoded names together. Each commit of the dispatcher saves them."""
+UNOBSERVED: Final = "."
+"""Among the names, it says that any file can have been opened, but that the other names include all opened inputs."""
 
 
 class OpenedFiles:

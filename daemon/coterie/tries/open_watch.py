@@ -10,14 +10,15 @@ import os
 import re
 import select
 import threading
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
-from coterie.lists.opened import OpenedFiles, encode_name
+from coterie.lists.opened import UNOBSERVED, OpenedFiles, encode_name
 from coterie.sandbox.processes.system_calls import LIBC, check_result
 from coterie.source.walker import IsSkipped, walk
 from coterie.tries.inotify import OVERFLOW, READ_BYTES, iter_events
+from coterie.tries.input_watch import InputWatch
 from coterie.tries.tree import BYTECODE_DIR
 
 WATCHES_MAX: Final = 250_000
@@ -32,12 +33,16 @@ _USES: Final = 0x2 | 0x4 | 0x20 | 0x400 | _MOVE_SELF
 class OpenWatch:
     """Create it in the unchanged source tree `top`. What `is_skipped` is never reported.
 
+    One of the `inputs` is reported only if the set-up or a try of another item has used it.
+
     One instance serves all lanes, because a user may have only 128. Any thread may call the methods.
     """
 
-    def __init__(self, top: Path, is_skipped: IsSkipped) -> None:
+    def __init__(self, top: Path, is_skipped: IsSkipped, inputs: Collection[str] = ()) -> None:
         self._lock = threading.Lock()
         self._opened = OpenedFiles()
+        self._is_observing = True
+        self._inputs = InputWatch(inputs, self._report)
         self._unopened: set[str] = set()
         self._directories = {""}
         self._implied: dict[str, list[str]] = {}
@@ -46,7 +51,7 @@ class OpenWatch:
         self._poller = select.poll()
         self._watches: dict[int, list[str]] = {}
         """The names of the file or directory of each watch that has not fired."""
-        for name, is_directory in walk(top, "", is_skipped):
+        for name, is_directory in walk(top, "", lambda name: name in inputs or is_skipped(name)):
             (self._directories if is_directory else self._unopened).add(name)
         self._find_implied(os.path.realpath(top))
 
@@ -77,7 +82,7 @@ class OpenWatch:
                 self._give_up()
 
     def _add_watches(self, top: Path, names: Iterable[str], events: int) -> None:
-        if not self._opened.is_known:
+        if not self._is_observing:
             return
         if self._descriptor is None:
             self._descriptor = check_result(LIBC.inotify_init1(os.O_CLOEXEC | os.O_NONBLOCK), "inotify_init1")
@@ -111,23 +116,36 @@ class OpenWatch:
             if not has_fired:
                 self._give_up()
 
+    def begin_try(self, top: Path, own_input: str = "") -> None:
+        """Call it in the thread that is about to run a try or the set-up in the tree `top`."""
+        with self._lock:
+            self._inputs.begin_try(top, own_input)
+
+    def end_try(self, top: Path) -> None:
+        """Call it in the same thread, before the tree is reset. Raise OSError."""
+        with self._lock:
+            self._inputs.remove_own_bytecode(top)
+
     def stop(self) -> None:
         """Keep what has been opened so far, and watch no tree until the next `watch`."""
         with self._lock:
+            self._inputs.stop()
             self._read_events()
             self._close()
 
-    def add(self, names: Iterable[str]) -> None:
+    def add(self, names: Collection[str]) -> None:
         """Count files that have been used without an event. Other names than those of source files are ignored."""
         with self._lock:
             self._count(names)
+            self._inputs.add(names)
 
     def list_from(self, start: int) -> tuple[str, ...] | None:
         """Return the encoded names of the files that have been opened until now, without the first `start`."""
         with self._lock:
             self._read_events()
+            self._inputs.read_events()
             if not self._opened.is_known:
-                self._close()
+                self._give_up()
             return self._opened.list_from(start)
 
     def _read_events(self) -> None:
@@ -158,11 +176,16 @@ class OpenWatch:
         for name in names:
             if name in self._unopened:
                 self._unopened.remove(name)
-                self._opened.add([encode_name(name)])
+                self._report(name)
                 self._count(self._implied.get(name, ()))
 
+    def _report(self, name: str) -> None:
+        self._opened.add([encode_name(name)])
+
     def _give_up(self) -> None:
-        self._opened.add(None)
+        """The inputs are still watched."""
+        self._is_observing = False
+        self._report(UNOBSERVED)
         self._close()
 
     def _close(self) -> None:

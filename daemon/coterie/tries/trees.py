@@ -145,12 +145,17 @@ class Trees:
         tree.follow(self._watch)
         return tree
 
+    def begin_try(self, place: Place, own_input: str) -> None:
+        if self._opened is not None:
+            self._opened.begin_try(place.tree.top, own_input)
+
     def list_opened(self, place: Place, start: int) -> tuple[str, ...] | None:
         """Call it after each try, before the place is reset. See `OpenWatch.list_from`."""
         if self._opened is None:
             return None
         if isinstance(place.tree, OverlayTree):  # it deletes and replaces files without touching those of the checkout
             self._opened.add(list(place.tree.iter_candidates(lambda name: name not in self._set_up.travelled)))
+        self._opened.end_try(place.tree.top)
         return self._opened.list_from(start)
 
     def has_try_strayed(self) -> bool:

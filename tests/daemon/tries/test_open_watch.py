@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.lists.opened import decode_names
+from coterie.lists.opened import UNOBSERVED, decode_names
 from coterie.tries import open_watch
 from coterie.tries.open_watch import OpenWatch
 
@@ -37,8 +37,7 @@ def start(top):
 
 
 def list_opened(watch):
-    names = watch.list_from(0)
-    return None if names is None else decode_names(names)
+    return decode_names(watch.list_from(0))
 
 
 @pytest.mark.parametrize(
@@ -95,7 +94,7 @@ def test_an_overflow_loses_nothing(top, start):
 
 def test_too_many_watches_make_the_files_unknown(start, monkeypatch):
     monkeypatch.setattr(open_watch, "WATCHES_MAX", 5)
-    assert list_opened(start()) is None
+    assert list_opened(start()) == {UNOBSERVED}
 
 
 @pytest.mark.parametrize("passes_events", [True, False])
@@ -104,4 +103,21 @@ def test_an_overlay_must_pass_events_on(top, start, passes_events):
     watch = start()
     watch.require_events(top, overlay)
     watch.watch(top)
-    assert list_opened(watch) == (set() if passes_events else None)
+    assert list_opened(watch) == (set() if passes_events else {UNOBSERVED})
+
+
+@pytest.mark.parametrize("watches_max", [1, 100])
+def test_an_input_counts_only_for_the_tries_of_other_items(top, monkeypatch, watches_max):
+    monkeypatch.setattr(open_watch, "WATCHES_MAX", watches_max)
+    watch = OpenWatch(top, lambda _: False, {"input", "src/deep/b"})
+    watch.watch(top)
+    for own, script in (("input", "cat input; rm input"), ("src/deep/b", "cat src/deep/b; rm -r src/deep")):
+        watch.begin_try(top, own)
+        subprocess.run(["sh", "-ec", script], cwd=top, check=True)
+    (top / "src/deep").mkdir()
+    (top / "src/deep/b").touch()
+    assert list_opened(watch) <= {UNOBSERVED}
+    watch.begin_try(top, "input")
+    (top / "src/deep/b").read_bytes()
+    watch.stop()
+    assert list_opened(watch) - {UNOBSERVED} == {"src/deep/b"}

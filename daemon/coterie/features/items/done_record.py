@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import IO, Any, Final, NamedTuple
 
 from coterie.features.items.recipe import Recipe
+from coterie.lists.opened import UNOBSERVED
 from coterie.lists.plan import KEY_BYTES
 from coterie.lists.records import Row, find_line_problem
 from coterie_protocols.errors import UserError
@@ -280,18 +281,19 @@ class DoneRecord:
         return row.is_added or not result.adds
 
     def add_dependencies(self, recipe: Recipe, opened: Collection[str] | None) -> bytes:
-        """If `opened` is None, the whole tree counts."""
+        """If `opened` is None, the whole tree counts, with the inputs in it."""
         known = self.dependencies.get(recipe.name)
         fields: dict[str, object] = {}
         if known is None:
             known = Dependencies()
             fields |= {"settings": dict(recipe.settings), "own": sorted(recipe.own)}
-        if opened is None and not known.is_whole:
+        names = {UNOBSERVED, *recipe.inputs} if opened is None else set(opened)
+        if UNOBSERVED in names and not known.is_whole:
             fields["whole"] = True
-            opened = [name for name in recipe.files if name not in recipe.delivered]
-        names = sorted(name for name in opened or () if name in recipe.files and name not in known.files)
-        if names:
-            fields["files"] = {name: recipe.files[name] for name in names}
+            names.update(name for name in recipe.files if name not in recipe.delivered)
+        new = sorted(name for name in names.difference(known.files) if recipe.find_digest(name))
+        if new:
+            fields["files"] = {name: recipe.find_digest(name) for name in new}
         return self.write(depends=recipe.name, **fields) if fields else b""
 
     def add_result(self, row: Row, run: str, files: Sequence[str] = (), recipe: Recipe | None = None) -> bytes:

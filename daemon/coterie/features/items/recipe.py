@@ -27,11 +27,11 @@ class Recipe:
     settings: Mapping[str, str]
     """A digest of each part of the command, by the words with which a message names that part."""
     files: Mapping[str, str]
-    """The digest of each file of the source tree that can count."""
+    """The digest of each file of the source tree that can count, apart from inputs that the command does not name."""
     delivered: Collection[str] = ()
     """Those of the `files` that are results of other commands."""
     own: Collection[str] = ()
-    """The files that never count, apart from the items' inputs."""
+    """The files that never count."""
     named: Collection[str] = ()
     """Those of the `files` that the command names."""
     is_numbered: bool = False
@@ -42,13 +42,17 @@ class Recipe:
     """Whether the runs of a schedule accept stale results, instead of running their items again."""
     repeats: Collection[str] = field(default_factory=frozenset[str])
     """The slots whose results were stale or outdated at the submission, in hexadecimal."""
-    inputs: Collection[str] = ()
-    """The files of the items. Only the submitter needs them, so they are not written."""
+    inputs: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The digest of each file of an item. A run has only those in its source tree, which other items can open."""
+
+    def find_digest(self, name: str) -> str:
+        """Return an empty string if there is no such file."""
+        return self.files.get(name) or self.inputs.get(name, "")
 
     @cached_property
     def name(self) -> str:
         """It is the same for all runs with the same settings and files."""
-        parts = sorted(self.settings.items()), sorted(self.files.items()), sorted(self.own)
+        parts = sorted(self.settings.items()), sorted(self.files.items()), sorted(self.own), sorted(self.inputs.items())
         return hashlib.sha256(ascii(parts).encode()).hexdigest()[:_NAME_CHARS]
 
     def write(self, archive: ZipFile) -> None:
@@ -77,7 +81,7 @@ class Recipe:
         return cls(**fields, **{name: frozenset(value[name]) for name in _SETS})  # type: ignore[arg-type]
 
 
-_MAPPINGS: Final = ("settings", "files")
+_MAPPINGS: Final = ("settings", "files", "inputs")
 _SETS: Final = ("delivered", "own", "named", "repeats")
 _SCALARS: Final = {"is_numbered": bool, "source": str, "keeps_stale": bool}
 

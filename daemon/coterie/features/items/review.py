@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from coterie.features.items.done_record import SLOT_BYTES, Dependencies, DoneRecord, Result
 from coterie.features.items.recipe import Recipe
+from coterie.lists.opened import UNOBSERVED
 from coterie.lists.plan import Item, Plan
 
 
@@ -39,10 +40,11 @@ def explain_change(record: DoneRecord, then: Dependencies, today: Recipe) -> str
         if then.settings.get(part) != today.settings.get(part):
             return f"{part} has changed"
     for name, digest in then.files.items():
-        is_input = name in today.inputs and name not in today.named
-        is_exempt = is_input or name in today.own or (then.is_whole and name in today.delivered)
-        if not is_exempt and record.trace(name, digest) != record.trace(name, today.files.get(name, "")):
-            return f"{name} has changed" if name in today.files else f"{name} is no longer in the source tree"
+        if name in today.own or (then.is_whole and name in today.delivered):
+            continue
+        current = today.find_digest(name)
+        if record.trace(name, digest) != record.trace(name, current):
+            return f"{name} has changed" if current else f"{name} is no longer in the source tree"
     if not then.is_whole:
         return ""
     inputs = {result.item for result in record.results.values()}
@@ -116,7 +118,10 @@ class Review:
         lines: list[bytes] = []
         for name in {result.recipe or record.adopted for result in results}:
             then = record.dependencies.get(name, Dependencies(is_whole=True))
-            lines.append(record.add_dependencies(today, None if then.is_whole else [*then.files, *today.named]))
+            opened = [*then.files, *today.named]
+            if then.is_whole:
+                opened.append(UNOBSERVED)
+            lines.append(record.add_dependencies(today, opened))
         for result in results:
             number = self._numbers.get(result.key, 0)
             lines.append(record.put(trim(result)._replace(recipe=today.name, listed=number, overwritten=False)))

@@ -16,6 +16,7 @@ from coterie.features.items.done_record import HEADER, DoneRecord, compute_file_
 from coterie.features.items.recipe import RECIPE_MEMBER, Recipe
 from coterie.features.items.review import Review
 from coterie.lists.host_names import find_host
+from coterie.lists.opened import UNOBSERVED
 from coterie.lists.order import ResultOrder
 from coterie.lists.plan import ITEMS_MEMBER, Item, Plan
 from coterie.lists.records import Record, Row
@@ -273,3 +274,12 @@ def test_added_items_continue_although_the_list_is_empty(tmp_path, monkeypatch) 
     Path("record").write_bytes(HEADER + DoneRecord().add_result(build_row("seed", "page"), "run"))
     submitted = Submitted(["--each", "list", "--done", "record", "echo"])
     assert Item.decode(submitted.read("command.items", ITEMS_MEMBER)).text == "page"
+
+
+@pytest.mark.parametrize(("opened", "is_stale"), [({UNOBSERVED}, False), ({UNOBSERVED, "b"}, True), (None, True)])
+def test_an_input_counts_with_the_whole_tree_unless_it_is_known_to_be_unused(opened, is_stale) -> None:
+    recipe = Recipe({}, {}, inputs={"b": "1"})
+    record = DoneRecord()
+    record.add_dependencies(recipe, opened)
+    record.add_result(build_row("a"), "run", (), recipe)
+    assert bool(review_tree(record, {}, inputs={"b": "2"}).stale) == is_stale

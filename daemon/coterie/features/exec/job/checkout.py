@@ -39,6 +39,7 @@ def set_up_checkout(
         (launcher.directory / name).mkdir(parents=True, exist_ok=True)
     if opened is not None and invocation.has_set_up:
         opened.watch(Path.cwd())
+        opened.begin_try(Path.cwd())
     set_up = launcher.set_up(temporary)
     # The checkout may be copied next, which must not count. But a server could open a file meanwhile, so with one,
     # the watch continues, and a copy makes every file count.

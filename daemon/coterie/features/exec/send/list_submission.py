@@ -76,13 +76,14 @@ class ListSubmission(Submission):
             self._done,
             digest_settings(self._options, command.builder.invocation, command.builder.secrets, command.requirements),
             files.tree.select_source(files.added, files.separate),
-            set(files.inputs.inside),
+            files.inputs.digests,
             is_numbered=any(braces.content == "#" for braces in command.template.list_placeholders()),
         )
 
     def forget_listing(self) -> None:
         """Call it after changes have been applied to the project."""
         self._files.tree.forget_listing()
+        self._files.inputs.forget_digests()
 
     def list_commands(self, count: int) -> list[list[str]]:
         subset = self.subset
@@ -115,6 +116,9 @@ class ListSubmission(Submission):
         )
         packer = InputPacker(self._uploads, self._measure_inputs()) if self._has_inputs else None
         in_tree = self._pack_source()
+        if subset.recipe is not None:
+            inputs = {name: subset.recipe.inputs[name] for name in in_tree if name in subset.recipe.inputs}
+            subset = replace(subset, recipe=replace(subset.recipe, inputs=inputs))
         upload_list(self._uploads, subset, self._pack_items(packer, in_tree), packer)
         self._claim_name()
         if subset.plan.record_state and self._done is not None:

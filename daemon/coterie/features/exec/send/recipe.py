@@ -2,7 +2,7 @@
 
 import hashlib
 import os
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 from coterie.features.exec.invocation import Invocation
@@ -40,11 +40,11 @@ def build_recipe(
     done: DoneFile,
     settings: dict[str, str],
     sources: set[str],
-    inputs: Collection[str],
+    inputs: Mapping[str, str],
     *,
     is_numbered: bool,
 ) -> Recipe:
-    """`sources` are the names in the tree. Raise UserError or OSError."""
+    """`sources` are the names in the tree, and `inputs` the digests of the items' files. Raise UserError or OSError."""
     lists = (*options.each, options.each_row, options.each_chunk, options.done, options.failed)
     paths = (*filter(None, lists), *options.env_file, *options.secret_file)
     own = {os.path.relpath(form, tree.root) for path in paths for form in (path, path.resolve())}

@@ -39,6 +39,10 @@ class ItemFiles:
         self._seen_inputs: set[str] = set()
         self._named_files: dict[str, Stamp | None] = {}
 
+    @property
+    def input_name(self) -> str:
+        return self._input
+
     def reset(self) -> None:
         """Call it before each try, or before each group, whose tries share their files."""
         self.place.reset()

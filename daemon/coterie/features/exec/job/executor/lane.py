@@ -221,6 +221,7 @@ class Lane:
 
         filled = self._shared.template.fill(item.text, position + item.shift)
         self._files.prepare(filled.arguments, filled.varying)
+        self._shared.trees.begin_try(self._files.place, self._files.input_name)
         surroundings = Surroundings(self._files.place, find_excess, self._requests.variables, errors)
         capture = FileCapture(self._results.stdout, self._results.stdout.tell())
         return self._launcher.run(filled.arguments, capture, self._files.stdin, surroundings)

@@ -81,17 +81,17 @@ def _raise_gone(*_: object) -> None:
 
 
 def _create_open_watch() -> OpenWatch:
-    """The items' own files could exhaust the watches. Their list is not the project's, so no try may see it."""
+    """The list of the inputs is not a file of the project, so no try may see it."""
     from coterie.features.exec.changes.job_repository import REPOSITORY_DIR, split_names  # slow to import
 
-    skipped = {REPOSITORY_DIR, REQUIREMENTS_FILE}
-    inputs = Path(INPUTS_FILE)
-    if inputs.exists():
-        skipped.update(split_names(os.fsdecode(inputs.read_bytes())))
-        inputs.unlink()
-    opened = OpenWatch(Path.cwd(), skipped.__contains__)
+    inputs: set[str] = set()
+    listing = Path(INPUTS_FILE)
+    if listing.exists():
+        inputs.update(split_names(os.fsdecode(listing.read_bytes())))
+        listing.unlink()
+    opened = OpenWatch(Path.cwd(), {REPOSITORY_DIR, REQUIREMENTS_FILE}.__contains__, inputs)
     if os.environ.get("PYTHONPYCACHEPREFIX"):  # an earlier job can have left bytecode there, so no import need open one
-        opened.add(name for name, _ in walk(Path.cwd()) if name.endswith(".py"))
+        opened.add([name for name, _ in walk(Path.cwd()) if name.endswith(".py")])
     return opened
 
 

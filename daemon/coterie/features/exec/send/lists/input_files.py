@@ -4,6 +4,7 @@ import glob
 import os
 import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import cached_property
 from itertools import chain, takewhile
 from pathlib import Path
 
@@ -29,6 +30,16 @@ class InputFiles:
         names = [name for pattern in patterns for name in self._match(os.path.expanduser(pattern))]
         self.names = list(dict.fromkeys(names))
         self.inside = [name for name in self.names if name not in self.outside]
+
+    @cached_property
+    def digests(self) -> Mapping[str, str]:
+        """Those of the files inside the project. Each is read once, so an item's key agrees with the recipe."""
+        from coterie.features.exec.local.file_digests import FileDigests  # slow to import
+
+        return FileDigests(set(self.inside), self.locate)
+
+    def forget_digests(self) -> None:
+        vars(self).pop("digests", None)
 
     def drop(self, is_dropped: Callable[[str], bool]) -> None:
         self.names = [name for name in self.names if not is_dropped(name)]

@@ -24,7 +24,8 @@ def _iter_file_keys(done: DoneFile, items: Items, files: InputFiles) -> Iterator
     record = done.record
     directory = os.getcwd()
     for item, name in zip(items, files.names, strict=True):
-        digest = record.trace(name, hash_path(files.locate(name)))
+        content = hash_path(files.outside[name]) if name in files.outside else files.digests[name]
+        digest = record.trace(name, content)
         place = files.outside.get(name) or done.files.to_name(os.path.normpath(f"{directory}/{item}"))
         key = compute_file_key(place, item, digest)
         if place != item and key[:SLOT_BYTES] not in record.results:
