@@ -298,6 +298,22 @@ def test_an_edit_is_applied_once_and_is_stale_if_it_is_undone(user) -> None:
     assert read_files(user, "in") == edited
 
 
+def test_records_that_edit_the_same_files_form_a_pipeline(user) -> None:
+    def append(word: str, *options: str) -> list[str]:
+        command = ("--each-file", "in/*", "--done", f"{word}.done", "--apply", *options)
+        return user.run(*command, "sh", "-c", 'printf " $0" >>"$1"; echo "$1"', word)[0].decode().split()
+
+    assert append("x") == append("y") == ["in/a", "in/b"]
+    assert append("x") == append("y") == []
+    user.write("in/a", "5")
+    assert append("y") == append("x") == ["in/a"]
+    assert append("y") == append("x") == []
+    assert read_files(user, "in") == {"a": "5 y x", "b": "2 x y"}
+    append("x", "--env", "VERSION=2", *REDO)
+    assert append("y") == ["in/b"]
+    assert append("x", "--env", "VERSION=2") == []
+
+
 def test_a_list_of_branches_is_continued_under_its_prefix(user) -> None:
     shell(
         user.tree, "git init -q -b main . && git add -A && git -c user.name=t -c user.email=t@example.org commit -qm a"

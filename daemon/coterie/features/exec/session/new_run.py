@@ -44,9 +44,15 @@ def start(session: Session, options: Options) -> int:
 def _start_list(session: Session, options: Options) -> int:
     from coterie.features.exec.send.list_submission import ListSubmission
 
-    submission = ListSubmission(session.client, options, session.scratch, session.delivery.done)
+    done = session.delivery.done
+    target = session.delivery.change_target
+    if done is not None and done.record.origins and target is not None:
+        from coterie.features.exec.local.edit_history import adopt_later_edits  # slow to import
+
+        adopt_later_edits(target.root, done)
+    submission = ListSubmission(session.client, options, session.scratch, done)
     repetition = None
-    if session.delivery.done is not None:
+    if done is not None:
         from coterie.features.exec.repetition.selection import Repetition  # slow to import
 
         repetition = Repetition(session.client, options, submission, session.delivery, session.scratch)

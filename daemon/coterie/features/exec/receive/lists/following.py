@@ -4,6 +4,7 @@ import json
 import signal
 from collections.abc import Container, Generator, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -82,8 +83,8 @@ class ListDelivery:
         self._list = RunList(self._source, self._reader, self._delivery.scratch)
         done = self._done
         self._recorder = Recorder(done, self._options.first_run, self._list, self._reader) if done else None
-        if self._recorder is not None:
-            self._changes.note_edits = self._recorder.note_edits
+        if self._recorder is not None and self._changes.target is not None:
+            self._changes.note_edits = partial(self._recorder.note_edits, self._changes.target.root)
         if self._failed_files is not None:
             self._stack.enter_context(closing(self._failed_files))
         return self

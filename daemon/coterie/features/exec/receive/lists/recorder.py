@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coterie.features.exec.local.done_file import DoneFile
+from coterie.features.exec.local.edit_history import publish_edits
 from coterie.features.exec.receive.lists.run_list import RunList
 from coterie.features.items.done_record import SLOT_BYTES, Edit
 from coterie.lists.reading import ListReader
@@ -82,10 +83,11 @@ class Recorder:
         self._done.add(self._record.add_result(row, self._run, names, recipe), files)
         self._done.files.note_written(bytes.fromhex(row.key), names)
 
-    def note_edits(self, number: int, edits: Mapping[str, Edit]) -> None:
+    def note_edits(self, root: str, number: int, edits: Mapping[str, Edit]) -> None:
         """Call it before they are applied, so that no kill leaves an edited file that looks new."""
         if number in self._waiting:
             self._done.append(self._record.add_edits(self._waiting[number].row.key, self._run, edits))
+            publish_edits(root, self._done, edits)
 
     def add_changed(self, undelivered: Container[int]) -> None:
         for number, (row, files) in self._waiting.items():
