@@ -232,15 +232,44 @@ def test_the_chunks_of_a_growing_file_stay_done(user, name, size) -> None:
         assert redirect(user, "a", *command)[0] == lines
     lines = lines.replace("5\n", "five\nsix\n")
     user.write(name, header + lines)
-    assert redirect(user, "w", *command)[0] == lines
+    assert f"{name} no longer has" in redirect(user, "w", *command, code=2)[1]
+    assert redirect(user, "w", "--force", *command)[0] == lines
 
 
-def test_the_files_of_chunks_that_are_gone_are_removed(user) -> None:
+def test_a_chunk_that_ends_inside_a_line_is_replaced_by_its_continuation(user) -> None:
+    command = ("--each-chunk", "log", "--done", "log.done", "--output", "out", "tee", "out/{#}")
+    for text in ("one\ntw", "one\ntwo\nthr"):
+        user.write("log", text)
+        assert redirect(user, "w", *command)[0] == text
+        assert read_files(user) == {"1": text}
+    user.write("log", "the first\nlines of another log\n")
+    assert "no longer has 1 finished chunk" in redirect(user, "w", *command, code=2)[1]
+
+
+def test_the_results_of_a_rotated_log_stay(user) -> None:
+    script = 'read -r line; echo "$line" | tee "out/$line"'
+    command = ("--each-chunk", "log", "--chunk-size", "1", "--done", "log.done", "--output", "out", "sh", "-c", script)
+    user.write("log", "1\n2\n")
+    redirect(user, "w", *command)
+    user.write("log", "3\n")
+    rows, messages = redirect(user, "w", *REDO, *command, code=2)
+    assert rows == "1\n2\n"
+    assert "log no longer has 2 finished chunks" in messages
+    assert redirect(user, "w", *KEEP, *command)[0] == "1\n2\n3\n"
+    user.write("log", "3\n4\n")
+    assert redirect(user, "w", *command)[0] == "1\n2\n3\n4\n"
+    assert sorted(read_files(user)) == ["1", "2", "3", "4"]
+
+
+def test_the_files_of_chunks_that_are_gone_are_replaced_only_by_force(user) -> None:
     command = ("--each-chunk", "log", "--chunk-size", "1", "--done", "log.done", "--output", "out", "tee", "out/{#}")
     for lines in ("123", "45", "4"):
         user.write("log", "".join(f"{line}\n" for line in lines))
-        user.run(*command)
+        user.run("--force", *command)
         assert read_files(user) == {str(number): line for number, line in enumerate(lines, 1)}
+    user.write("log", "6\n")
+    assert "out/1 was kept" in user.run(*KEEP, *command, code=1)[1]
+    assert read_files(user) == {"1": "4"}
 
 
 def interrupt(user: User, *command: str, done: int) -> str:

@@ -131,6 +131,8 @@ class DoneRecord:
     """For a name and a digest that edits have led to, the digest before the first of them."""
     created: set[str] = field(default_factory=set[str])
     """The files that edits have created."""
+    cut_chunks: dict[bytes, int] = field(default_factory=dict[bytes, int])
+    """The size of each chunk that has ended inside a line, by its key."""
     open_runs: dict[str, str] = field(default_factory=dict[str, str])
     """The recipe of each run of a schedule that has begun, and whose results are not in the record yet."""
     attended_run: str = ""
@@ -200,6 +202,8 @@ class DoneRecord:
             self.is_attended_detached = bool(fields.get("detached"))
         elif "adopted" in fields:
             self.adopted = str(fields["adopted"])
+        elif "cut" in fields:
+            self.cut_chunks[bytes.fromhex(fields["cut"])] = int(fields["size"])
         elif "begun" in fields:
             self.open_runs[str(fields["begun"])] = str(fields.get("recipe", ""))
         elif "ended" in fields:

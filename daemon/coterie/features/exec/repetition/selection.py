@@ -2,7 +2,6 @@
 
 import os
 from collections import Counter
-from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -13,17 +12,19 @@ from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.exec.local.file_digests import hash_path
 from coterie.features.exec.options import Options
 from coterie.features.exec.receive.lists.earlier_output import list_lacking
-from coterie.features.exec.receive.local_files import LocalFiles
 from coterie.features.exec.receive.outcome import DeliveryOptions
+from coterie.features.exec.repetition.former_chunks import drop_chunks, keep_chunks, list_former_chunks, refuse_loss
 from coterie.features.exec.repetition.interrupted import UndeliveredResults, find_interrupted_run, stop_run
 from coterie.features.exec.repetition.stale import StaleResults, describe_stale
 from coterie.features.exec.send.list_submission import ListSubmission
+from coterie.features.exec.send.lists.chunks import Chunks
+from coterie.features.exec.send.lists.keys import find_continued_chunks
 from coterie.features.exec.send.lists.subset import Subset
 from coterie.features.items.done_record import SLOT_BYTES, DoneRecord, Result, compute_key
 from coterie.features.items.review import Review, adopt_results, explain_change
 from coterie.formats.humanize import format_count
 from coterie.system.input_files import STDIN
-from coterie_protocols.errors import UserError, format_truncated_list
+from coterie_protocols.errors import UserError
 
 
 class Repetition:
@@ -71,13 +72,20 @@ class Repetition:
         self._keys = self._submission.read_keys(self._today.source)
         self._done.commit(self._delivery.shown.stdout)
         if self._today.source not in ("", str(STDIN)):
-            keys = set(self._keys)
-            results = self._record.results.values()
-            self._outdated_chunks = [
-                each for each in results if each.source == self._today.source and each.key not in keys
-            ]
+            self._review_former_chunks()
         if (spool := self._done.output.spool) is not None:
             spool.numbers = {key[:SLOT_BYTES]: number for number, key in enumerate(self._keys, 1)}
+
+    def _review_former_chunks(self) -> None:
+        chunks = self._submission.items
+        assert isinstance(chunks, Chunks), "only chunks have a source"
+        former = list_former_chunks(self._done, self._today.source, self._keys)
+        continued = find_continued_chunks(self._record, chunks, former)
+        if self._options.stale == "keep":
+            former = keep_chunks(self._done, former, continued)
+        elif not self._delivery.force and not self._options.dry_run:
+            refuse_loss(self._done, former, continued, str(chunks.source))
+        self._outdated_chunks = former
 
     def _select_for_schedule(self) -> Review:
         """It gets all items, because each of its runs selects for itself."""
@@ -194,21 +202,5 @@ class Repetition:
 
     def drop_outdated_chunks(self) -> None:
         """Call it after a success. Their results stay until all of today's chunks have one."""
-        if not self._outdated_chunks or not all(map(self._record.find, self._keys)):
-            return
-        if count := sum(bool(result.files) for result in self._outdated_chunks):
-            print_message(
-                f"removing the files of {format_count(count, 'chunk')} that {self._options.each_chunk} no longer has"
-            )
-        files = LocalFiles(self._delivery.destination, self._delivery.force)
-        with closing(files):
-            for key in (result.key for result in self._outdated_chunks):
-                for path in self._done.files.list_abandoned(self._record.results[key[:SLOT_BYTES]]):
-                    files.remove(path)
-                self._done.add(self._record.write(dropped=key.hex()))
-                if (spool := self._done.output.spool) is not None:
-                    spool.discard(key)
-        if files.notes.changed or files.notes.problems:
-            names = format_truncated_list((*files.notes.changed, *files.notes.problems))
-            raise UserError(f"the files of outdated chunks remain: {names}", "delete them, or add --force")
-        self._done.commit(self._delivery.shown.stdout)
+        if self._outdated_chunks and all(map(self._record.find, self._keys)):
+            drop_chunks(self._done, self._outdated_chunks, self._delivery)

@@ -78,8 +78,19 @@ class Chunks:
         return self.boundaries[0].offset + self.boundaries[position + 1].offset - self.boundaries[position].offset
 
     def iter_content(self, file: BinaryIO, position: int) -> Iterator[bytes]:
-        yield from read_range(file, 0, self.boundaries[0].offset)
-        yield from read_range(file, self.boundaries[position].offset, self.boundaries[position + 1].offset)
+        return self.iter_start(file, position, self.measure(position))
+
+    def iter_start(self, file: BinaryIO, position: int, size: int) -> Iterator[bytes]:
+        """Yield at most the first `size` bytes of a chunk, which include the header."""
+        header_size = self.boundaries[0].offset
+        start = self.boundaries[position].offset
+        yield from read_range(file, 0, header_size)
+        yield from read_range(file, start, start + min(size, self.measure(position)) - header_size)
+
+    def ends_inside_line(self) -> bool:
+        with self.path.open("rb") as file:
+            file.seek(self.boundaries[-1].offset - 1)
+            return file.read(1) != b"\n"
 
     def _divide_lines(self, file: BinaryIO) -> Iterator[Boundary]:
         start = Boundary(0, 0)

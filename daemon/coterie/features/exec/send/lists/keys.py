@@ -60,7 +60,23 @@ def _read_chunk_keys(done: DoneFile, chunks: Chunks, source: str) -> list[bytes]
         result = record.find(key)
         if result is not None and (result.item, result.source) != (item, source):
             done.add(record.put(result._replace(item=item, source=source)))
+    if keys and keys[-1] not in record.cut_chunks and chunks.ends_inside_line():
+        done.add(record.write(cut=keys[-1].hex(), size=chunks.measure(len(chunks) - 1)))
     return keys
+
+
+def find_continued_chunks(record: DoneRecord, chunks: Chunks, former: Iterable[Result]) -> set[bytes]:
+    """Return the keys of the `former` chunks that ended inside a line, and with which one of today's begins."""
+    positions = {parse_lines(item)[0]: position for position, item in enumerate(chunks)}
+    continued: set[bytes] = set()
+    with chunks.path.open("rb") as file:
+        for result in former:
+            position = positions.get(parse_lines(result.item)[0])
+            if position is not None and result.key in record.cut_chunks:
+                start = chunks.iter_start(file, position, record.cut_chunks[result.key])
+                if compute_key("", "chunk", hash_content(start)) == result.key:
+                    continued.add(result.key)
+    return continued
 
 
 def _list_finished_chunks(record: DoneRecord, source: str) -> dict[tuple[int, int], Result]:
