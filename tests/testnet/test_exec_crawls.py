@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import signal
 from collections import defaultdict
 from random import Random
@@ -50,7 +49,7 @@ def test_only_changed_and_new_files_run_and_travel(user) -> None:
     assert "all items are done" in user.run(*command)[1]
 
 
-def test_no_item_is_missing_after_kills_during_its_delivery(user) -> None:
+def test_each_item_arrives_once_after_kills_during_its_delivery(user) -> None:
     user.write("list", "".join(f"{number}\n" for number in range(600)))
     script = 'echo "$1" >"out/$1"; printf "%s %20000s\\n" "$1" end'
     run = user.detach("--each", "list", "--done", "list.done", "--output", "out", "sh", "-c", script, "sh")
@@ -64,11 +63,9 @@ def test_no_item_is_missing_after_kills_during_its_delivery(user) -> None:
                 while path.stat().st_size < size and process.poll() is None:
                     os.sched_yield()  # a whole delivery is shorter than the interval of `until`
                 process.send_signal(signal.SIGKILL)
-        output.write(b"a cut li")
-        output.flush()
         finish(user.start("--done", "list.done", run, verb="output", stdout=output), 0)
-    whole = re.findall(r"^(\d+) {19998}end$", path.read_text(), re.MULTILINE)
-    assert set(whole) == set(os.listdir(user.tree / "out")) == set(map(str, range(600)))
+    assert path.read_text() == "".join(f"{number} {'end':>20000}\n" for number in range(600))
+    assert set(os.listdir(user.tree / "out")) == set(map(str, range(600)))
     assert user.read("--done", "list.done", run)[0] == b""
 
 

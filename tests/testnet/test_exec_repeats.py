@@ -303,6 +303,30 @@ def test_a_repeated_command_takes_what_its_interrupted_run_has_finished(user) ->
     assert "skipped 1 of 2 items" in messages
 
 
+@pytest.mark.parametrize(
+    ("tail", "expected"),
+    [("row b\nro", "row b\nrow c\n"), ("row of mine\n", "row of mine\nrow b\nrow c\n"), ("row x", None)],
+)
+def test_a_log_is_continued_where_a_kill_has_cut_it(user, tail, expected) -> None:
+    command = ("--each", "list", "--done", "list.done", "echo", "row")
+    user.write("list", "a\n")
+    redirect(user, "a", *command)
+    record = user.tree / "list.done"
+    record.write_text(record.read_text().replace('"closed": true', '"closed": false'))
+    user.write("rows", f"row a\n{tail}")
+    user.write("list", "a\nb\nc\n")
+    if expected is None:
+        rows, messages = redirect(user, "a", *command, code=2)
+        assert rows == f"row a\n{tail}"
+        assert "has cut a line" in messages
+        user.write("rows", "row a\n")
+        expected = "row b\nrow c\n"
+    assert redirect(user, "a", *command)[0] == f"row a\n{expected}"
+    user.write("rows", f"row a\n{expected}today: ")
+    user.write("list", "d\n")
+    assert redirect(user, "a", *command)[0] == f"row a\n{expected}today: row d\n"
+
+
 def test_stale_results_of_an_interrupted_run_are_not_printed(user) -> None:
     command = ("--each", "list", "--done", "list.done")
     interrupt(user, *command, "echo", "old", done=2)

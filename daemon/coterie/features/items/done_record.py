@@ -102,6 +102,8 @@ class Output(NamedTuple):
     """Whether it was emptied, and has not got the earlier output back yet."""
     end: str = ""
     """A digest of its last bytes."""
+    is_closed: bool = False
+    """Whether its command has ended without writing more."""
 
 
 @dataclass(slots=True)
@@ -211,7 +213,10 @@ class DoneRecord:
         elif "output" in fields:
             inode, size = fields["output"]
             path = str(fields.get("path", ""))
-            self.output = Output(int(inode), int(size), path, bool(fields.get("partial")), str(fields.get("end", "")))
+            end = str(fields.get("end", ""))
+            self.output = Output(
+                int(inode), int(size), path, bool(fields.get("partial")), end, bool(fields.get("closed"))
+            )
             self.outputs[path] = self.output
 
     def _decode_result(self, fields: dict[str, Any]) -> Result:

@@ -7,13 +7,14 @@ output of all results, in the order of the list, when the command ends.
 import fcntl
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
 
 from coterie.cli.render.output import print_message
 from coterie.features.exec.local.file_digests import hash_content
+from coterie.features.exec.local.output_log import OutputLog, read_output
 from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.features.items.done_record import SLOT_BYTES, DoneRecord, Output
 from coterie.formats.file_archive import read_range
@@ -21,8 +22,6 @@ from coterie.lists.records import Row
 from coterie_protocols.errors import UserError
 
 HASHED_BYTES: Final = 4096
-END_BYTES_MAX: Final = 1024**2
-"""How much of a log's end is searched for a line that a kill has cut."""
 
 
 class RecordedOutput:
@@ -33,6 +32,8 @@ class RecordedOutput:
         self._record_path = record_path
         self.spool: OutputSpool | None = None
         """While the file is being rebuilt."""
+        self.log: OutputLog | None = None
+        """For any other file."""
 
     def _has_printed(self) -> bool:
         return any(result.printed for result in self._record.results.values())
@@ -70,11 +71,11 @@ class RecordedOutput:
             return os.path.relpath(path, self._record_path.resolve().parent)
         return ""
 
-    def continue_log(self, stdout: StandardOutput) -> bytes:
-        """Call it before the first item is delivered, unless the file is rebuilt."""
+    def continue_log(self, stdout: StandardOutput, append: Callable[[bytes], None]) -> None:
+        """Call it before the first item is delivered, unless the file is rebuilt. `append` writes to the record."""
         status = stdout.stat_file()
         if status is None:
-            return b""
+            return
         last = self._record.output or Output(0, 0)
         is_same = last.inode == status.st_ino or (bool(last.path) and last.path == self._name_file())
         if is_same and last.is_partial:
@@ -83,40 +84,35 @@ class RecordedOutput:
             )
         if not status.st_size and self._has_printed():
             print_message(f"standard output is an empty file, and gets only the items that {self._record_path} lacks")
-        if is_same and 0 <= last.size < status.st_size and _ends_inside_line(last.size, status.st_size):
-            print_message("warning: the output file ends inside a line, as after a kill; that line stays incomplete")
-            stdout.write(b"\n")
-        return self.mark(stdout)
+        is_interrupted = is_same and not last.is_closed and 0 <= last.size < status.st_size
+        is_comparable = is_interrupted and bool(read_output(last.size, last.size + 1))
+        start = last.size if is_comparable and last.end in ("", _hash_end(last.size)) else status.st_size
+        self.log = OutputLog(stdout, start, status.st_size, lambda: append(self.mark(stdout)))
 
-    def mark(self, stdout: StandardOutput) -> bytes:
+    def close_log(self, stdout: StandardOutput) -> bytes:
+        """Say that whatever follows in the file is not the output of an item."""
+        if self.log is None or self.log.has_unrecorded_output:
+            return b""
+        self.log.stop_skipping()
+        return self.mark(stdout, is_closed=True)
+
+    def mark(self, stdout: StandardOutput, *, is_closed: bool = False) -> bytes:
         stdout.flush()
         status = stdout.stat_file()
         if status is None:
             return b""
-        is_partial = self.spool is not None
-        output = Output(status.st_ino, status.st_size, self._name_file(), is_partial, _hash_end(status.st_size))
+        size = self.log.note_recorded(status.st_size) if self.log else status.st_size
+        output = Output(status.st_ino, size, self._name_file(), self.spool is not None, _hash_end(size), is_closed)
         if output == self._record.output:
             return b""
-        return self._record.write(output=output[:2], path=output.path, partial=is_partial, end=output.end)
-
-
-def _read_output(start: int, end: int) -> bytes | None:
-    try:
-        with open(f"/dev/fd/{sys.stdout.fileno()}", "rb") as file:
-            return b"".join(read_range(file, max(0, start), end))
-    except (PermissionError, FileNotFoundError):  # only Linux can open it again for reading
-        return None
+        return self._record.write(
+            output=output[:2], path=output.path, partial=output.is_partial, end=output.end, closed=is_closed
+        )
 
 
 def _hash_end(size: int) -> str:
     """Return a digest of what precedes that offset."""
-    return hash_content([_read_output(size - HASHED_BYTES, size) or b""])[:16]
-
-
-def _ends_inside_line(recorded_size: int, size: int) -> bool:
-    """The first new line would be joined to the incomplete one. Binary output must stay as it is."""
-    end = _read_output(max(size - END_BYTES_MAX, recorded_size - 1), size)
-    return end is not None and b"\0" not in end and not end.endswith(b"\n") and (b"\n" in end or not recorded_size)
+    return hash_content([read_output(size - HASHED_BYTES, size) or b""])[:16]
 
 
 class _Entry(NamedTuple):

@@ -44,8 +44,9 @@ def keep_output(
     output = done.output
     output.require_lasting()
     if not output.is_emptied(stdout):
-        done.append(output.continue_log(stdout))
+        output.continue_log(stdout, done.append)
         yield
+        done.append(output.close_log(stdout))
         return
     with TemporaryFile(dir=scratch) as file:
         spool = output.spool = OutputSpool(file)
@@ -60,7 +61,7 @@ def keep_output(
             spool.copy_to(stdout)
             if stdout.make_durable() and not list_lacking(done):
                 output.spool = None
-                done.append(output.mark(stdout))
+                done.append(output.mark(stdout, is_closed=True))
         stdout.raise_if_closed()
         if (lacking := list_lacking(done)) and not is_partial:
             raise UserError(

@@ -67,7 +67,8 @@ class ListDelivery:
         self._wanted: Container[int] | None = None
         self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
         self._outputs = OutputReader(self._source, scratch)
-        self._printer = ResultPrinter(self._outputs, self._spool or self._stdout, run, as_json=options.as_json)
+        log = options.done.output.log if options.done else None
+        self._printer = ResultPrinter(self._outputs, self._spool or log or self._stdout, run, as_json=options.as_json)
         self._display = Display(client, options.shown)
         self._failures = FailureReport(run, options.format_retry(run))
         self._is_interrupted = False
