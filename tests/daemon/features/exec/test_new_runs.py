@@ -80,6 +80,6 @@ def test_an_unfinished_run_and_a_replaced_result_are_delivered_later(daemon) -> 
 def test_history_that_was_pruned_since_the_last_call_is_reported_once(daemon, capsys) -> None:
     daemon.collect()
     daemon.listing |= {"pruned_ms": 6000, "now_ms": 9000}
-    daemon.collect()
-    daemon.collect()
+    assert daemon.collect() == 1
+    assert daemon.collect() == 0
     assert capsys.readouterr().err.count("runs of news may be missing") == 1

@@ -65,10 +65,9 @@ class _Collector:
                 wait_for_run(self.client, attempt["command"]["run"], shown=None)
 
     def collect(self, listing: "ExecAttemptsDocument") -> int:
-        self._warn_of_pruned_runs(listing)
         has_failed: dict[str, bool] = {}
         """By series, because a successful retry makes up for the attempts before it."""
-        has_expired = False
+        has_expired = self._report_pruned_runs(listing)
         for attempt in listing["runs"]:
             command = attempt["command"]
             if not attempt["ended_ms"]:
@@ -99,12 +98,15 @@ class _Collector:
         self.collection.forget_pruned(series, listing["pruned_ms"])
         return int(has_expired or any(has_failed.values()))
 
-    def _warn_of_pruned_runs(self, listing: "ExecAttemptsDocument") -> None:
+    def _report_pruned_runs(self, listing: "ExecAttemptsDocument") -> bool:
         """Nothing is left of a pruned run, so it is not known whether there was one since the last call."""
         since_ms = self.collection.get_checked_ms() or listing["began_ms"]
-        if since_ms < listing["pruned_ms"]:
-            date = datetime.fromtimestamp(listing["pruned_ms"] / 1000, UTC).date()
-            print_message(f"warning: the history before {date} has expired, so runs of {self.name} may be missing")
+        if since_ms >= listing["pruned_ms"]:
+            return False
+        date = datetime.fromtimestamp(listing["pruned_ms"] / 1000, UTC).date()
+        print_message(f"error: the history before {date} has expired, so runs of {self.name} may be missing")
+        print_message("hint: collect the results more often, or give the schedule --done, which keeps them")
+        return True
 
     def _hold_back(self, attempt: "ExecAttemptDocument") -> int:
         print_message(f"run {_shorten(attempt)} has not arrived completely, so it and the later runs are still new")
