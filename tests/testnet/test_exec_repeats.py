@@ -529,6 +529,10 @@ def test_registering_a_schedule_again_makes_the_same_check(user) -> None:
     user.write("rules", "FACTOR=3")
     user.write("list", "a\nb\nc\n")
     user.run(*KEEP, *command)
+    user.run(*command)
+    user.write("rules", "FACTOR=4")
+    assert "2 results are stale" in user.run(*command, code=2)[1]
+    user.write("rules", "FACTOR=3")
     assert run_night() == b"c3\n"
     user.run(*command)
 

@@ -89,15 +89,21 @@ class Repetition:
 
     def _select_for_schedule(self) -> Review:
         """It gets all items, because each of its runs selects for itself."""
-        from coterie.features.exec.send.lists.schedule_record import fetch_record  # slow to import
+        from coterie.features.exec.send.lists.schedule_record import RecordCopy  # slow to import
 
         keys = self._submission.read_keys("")
         plan = self._submission.plan_whole_list()
-        record = fetch_record(self._client, str(self._options.name), self._done, self._scratch)
-        review = Review(record, keys, plan, self._today)
+        copy = RecordCopy(self._client, str(self._options.name), self._done, self._scratch)
+        review = Review(copy.record, keys, plan, self._today)
         self._check(list(review.stale.values()))
+        if review.stale and not self._options.dry_run:
+            if self._options.stale == "keep":
+                copy.keep(review.keep())
+            else:
+                copy.forget_kept()
+        recipe = replace(self._today, keeps_stale=self._options.stale == "keep" or copy.has_kept_results)
         whole = Review(DoneRecord(), keys, plan, None).plan_rest()
-        self._submission.subset = Subset(whole.plan, whole.positions, keys, recipe=self._today)
+        self._submission.subset = Subset(whole.plan, whole.positions, keys, recipe=recipe)
         return review
 
     def _check(self, reasons: list[str]) -> None:

@@ -62,7 +62,6 @@ def build_recipe(
         named=named,
         is_numbered=is_numbered,
         source=_name_source(options.each_chunk, done),
-        keeps_stale=options.stale == "keep",
         inputs=inputs,
     )
 
