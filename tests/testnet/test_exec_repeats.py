@@ -169,6 +169,17 @@ def test_the_files_of_a_failed_item_are_kept_apart_until_it_succeeds(user, recor
     assert not (user.tree / "out.failed").exists()
 
 
+def test_the_files_of_a_failed_item_go_once_its_input_is_reverted(user) -> None:
+    script = 'cp "$1" out/; [ "$(cat "$1")" != corrupt ]'
+    command = ("--each-file", "in/*", "--done", "in.done", "--output", "out", "sh", "-c", script, "sh")
+    user.run(*command)
+    user.write("in/b", "corrupt")
+    assert "out.failed/b" in user.run(*command, code=1)[1]
+    user.write("in/b", "2")
+    assert "all items are done" in user.run(*command)[1]
+    assert not (user.tree / "out.failed").exists()
+
+
 def test_a_group_with_a_failed_item_replaces_nothing(user) -> None:
     script = 'cp "$1" out/; [ "$(cat "$1")" != corrupt ]'
     command = (

@@ -2,6 +2,7 @@
 
 import os
 from collections import Counter
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,6 +13,8 @@ from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.exec.local.file_digests import hash_path
 from coterie.features.exec.options import Options
 from coterie.features.exec.receive.lists.earlier_output import list_lacking
+from coterie.features.exec.receive.lists.failed_files import FailedFiles
+from coterie.features.exec.receive.local_files import LocalFiles
 from coterie.features.exec.receive.outcome import DeliveryOptions
 from coterie.features.exec.repetition.former_chunks import drop_chunks, keep_chunks, list_former_chunks, refuse_loss
 from coterie.features.exec.repetition.interrupted import UndeliveredResults, find_interrupted_run, stop_run
@@ -65,8 +68,15 @@ class Repetition:
         known_keys = review.iter_known_keys()
         self._submission.subset = Subset(rest.plan, rest.positions, self._keys, rest.pending, known_keys, recipe)
         if not self._options.dry_run:
+            self._remove_failed_files(review)
             self._report(review, self._submission.subset)
         return review
+
+    def _remove_failed_files(self, review: Review) -> None:
+        destination = self._delivery.destination
+        results = (self._record.find(key) for key in self._keys if key not in review.stale)
+        with closing(FailedFiles(destination, LocalFiles(destination, force=False))) as files:
+            files.forget(result.item for result in results if result is not None and not result.failed)
 
     def _read_keys(self) -> None:
         self._keys = self._submission.read_keys(self._today.source)

@@ -1,7 +1,7 @@
 """Keeps the files of failed items away from the results: in `DIR.failed`, beside each output directory."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property
@@ -60,6 +60,11 @@ class FailedFiles:
         if names:
             self._items[item] = list(names)
         self._has_changed = True
+
+    def forget(self, finished: Iterable[str]) -> None:
+        """Remove the files of items that are done again without running, as after their input was reverted."""
+        for item in finished if self._items else ():
+            self.note(item, ())
 
     def save(self) -> None:
         if not self._has_changed:
