@@ -391,6 +391,14 @@ def test_a_list_of_branches_is_continued_under_its_prefix(user) -> None:
     user.run(*command)
     listing = subprocess.check_output(["git", "branch", "--list", "fix/*"], cwd=user.tree, text=True)
     assert listing.split() == ["fix/1", "fix/2", "fix/3"]
+    shell(user.tree, "git branch -qD fix/2")
+    assert "1 result is stale, because the branch fix/2 is missing" in user.run(*command, code=2)[1]
+    user.run(*REDO, *command)
+    shell(user.tree, "git cat-file -e fix/2:b && git branch -qD fix/1")
+    user.run(*KEEP, *command)
+    assert "all items are done" in user.run(*command)[1]
+    user.write("list", "a\nc\n")
+    assert "1 result is stale, because the numbers of their branches" in user.run(*command, code=2)[1]
 
 
 def test_a_stale_crawl_runs_its_added_items_again(user) -> None:

@@ -69,6 +69,8 @@ class Result(NamedTuple):
     failed: bool = False
     overwritten: bool = False
     """Whether one of its files may have been replaced since."""
+    branch: str = ""
+    """The one that `--branch` has made for it."""
 
     def encode(self) -> bytes:
         facts = {name: fact for name, fact in zip(self._fields[2:], self[2:], strict=True) if fact}
@@ -235,6 +237,7 @@ class DoneRecord:
             str(get("source", "")),
             bool(get("failed")),
             bool(get("overwritten")),
+            str(get("branch", "")),
         )
 
     def _finish(self, result: Result) -> None:
@@ -305,7 +308,9 @@ class DoneRecord:
             fields["files"] = {name: recipe.find_digest(name) for name in new}
         return self.write(depends=recipe.name, **fields) if fields else b""
 
-    def add_result(self, row: Row, run: str, files: Sequence[str] = (), recipe: Recipe | None = None) -> bytes:
+    def add_result(
+        self, row: Row, run: str, files: Sequence[str] = (), recipe: Recipe | None = None, branch: str = ""
+    ) -> bytes:
         """A failed item keeps the files of its earlier result."""
         key = bytes.fromhex(row.key)
         same = self.find(key)
@@ -326,6 +331,7 @@ class DoneRecord:
             listed=0 if row.is_added else row.number,
             source=recipe.source if recipe else "",
             failed=row.is_final,
+            branch=branch,
         )
         return b"".join((*lines, self.put(result)))
 

@@ -102,9 +102,14 @@ class Review:
             then = self._record.dependencies.get(name)
             unknown = "the record lacks what they depend on" if name else ""
             self._changes[name] = unknown if then is None else explain_change(self._record, then, self._today)
-        if self._today.is_numbered and result.listed and number and result.listed != number:
-            return self._changes[name] or "the numbers for {#} have changed"
-        return self._changes[name] or self._explain_loss(result)
+        if self._changes[name]:
+            return self._changes[name]
+        has_moved = result.listed and number and result.listed != number
+        if has_moved and self._today.is_numbered:
+            return "the numbers for {#} have changed"
+        if has_moved and result.branch:
+            return "the numbers of their branches have changed"
+        return self._explain_loss(result)
 
     def keep(self, trim: Callable[[Result], Result] = lambda result: result) -> bytes:
         """Accept the stale results, without what `trim` removes. Return the lines to append.

@@ -43,6 +43,11 @@ class ChangeTarget(NamedTuple):
             raise UserError(f"--branch {prefix!r} cannot begin the name of a branch", "for example: --branch fix")
         return cls(str(root), cleaned)
 
+    def list_branches(self) -> set[str]:
+        """Raise UserError."""
+        listing = run_local_git(Path(self.root), "for-each-ref", "--format=%(refname:lstrip=2)", "refs/heads")
+        return set(filter(None, listing.split("\n")))
+
 
 def is_repository(root: Path) -> bool:
     return query_git(root, "rev-parse", "--is-inside-work-tree") == "true"

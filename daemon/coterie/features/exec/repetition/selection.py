@@ -4,6 +4,7 @@ import os
 from collections import Counter
 from contextlib import closing
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
 
 from coterie.cli.render.output import print_message
@@ -178,10 +179,17 @@ class Repetition:
                 return f"{os.path.relpath(files.locate(name))} is missing"
         if result.overwritten:
             return "other items have replaced their files"
+        if result.branch and result.branch not in self._branches:
+            return f"the branch {result.branch} is missing"
         if undone := self._list_undone_edits(result):
             return f"the edit of {undone[0]} was undone"
         spool = self._done.output.spool
         return "their output has expired" if spool and result.printed and not spool.has(result.key) else ""
+
+    @cached_property
+    def _branches(self) -> set[str]:
+        target = self._delivery.change_target
+        return target.list_branches() if target and target.prefix else set()
 
     def _list_undone_edits(self, result: Result) -> list[str]:
         edits = self._record.edits.get((result.key, result.run), {})
@@ -198,7 +206,9 @@ class Repetition:
             self._done.append(self._record.add_edits(result.key.hex(), result.run, unchanged))
         spool = self._done.output.spool
         is_printed = result.printed and (spool is None or spool.has(result.key))
-        return result._replace(files=tuple(filter(self._done.files.exists, result.files)), printed=is_printed)
+        files = tuple(filter(self._done.files.exists, result.files))
+        branch = result.branch if result.branch in self._branches else ""
+        return result._replace(files=files, printed=is_printed, branch=branch)
 
     def _report(self, review: Review, subset: Subset) -> None:
         path = self._done.path

@@ -55,8 +55,7 @@ def require_free_prefix(target: ChangeTarget, numbers: Iterable[int] | None = No
     Git cannot have both of the branches `a` and `a/b`.
     """
     needed = {target.prefix} if numbers is None else {f"{target.prefix}/{number}" for number in numbers}
-    listing = run_local_git(Path(target.root), "for-each-ref", "--format=%(refname:lstrip=2)", "refs/heads")
-    for branch in filter(None, listing.split("\n")):
+    for branch in sorted(target.list_branches()):
         if not needed.isdisjoint((branch, *list_parents([branch]))) or f"{target.prefix}/".startswith(f"{branch}/"):
             raise UserError(
                 f"--branch {target.prefix} is in use by the branch {branch}", "choose another prefix, or delete that"

@@ -218,7 +218,7 @@ class ListDelivery:
     def _deliver_changes(self) -> bool:
         has_all = deliver_changes(self._changes, self._delivery)
         if self._done is not None and self._recorder is not None:
-            self._recorder.add_changed(self._changes.undelivered)
+            self._recorder.add_changed(self._changes)
             self._done.commit(self._stdout)
         return has_all
 

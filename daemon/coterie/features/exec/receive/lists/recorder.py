@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.exec.local.edit_history import publish_edits
+from coterie.features.exec.receive.changes.received import ReceivedChanges
 from coterie.features.exec.receive.lists.run_list import RunList
 from coterie.features.items.done_record import SLOT_BYTES, Edit
 from coterie.lists.reading import ListReader
@@ -74,13 +75,13 @@ class Recorder:
         if not self.has_printed(row):
             self._done.add(self._record.write(shown=row.key, run=self._run))
 
-    def _add_result(self, row: Row, files: Sequence[Path]) -> None:
+    def _add_result(self, row: Row, files: Sequence[Path], branch: str = "") -> None:
         recipe = self._list.recipe
         if recipe is not None and self._opened is not self._reader.opened:
             self._opened = self._reader.opened
             self._done.append(self._record.add_dependencies(recipe, self._reader.opened))
         names = list(map(self._done.files.to_name, files))
-        self._done.add(self._record.add_result(row, self._run, names, recipe), files)
+        self._done.add(self._record.add_result(row, self._run, names, recipe, branch), files)
         self._done.files.note_written(bytes.fromhex(row.key), names)
 
     def note_edits(self, root: str, number: int, edits: Mapping[str, Edit]) -> None:
@@ -89,8 +90,11 @@ class Recorder:
             self._done.append(self._record.add_edits(self._waiting[number].row.key, self._run, edits))
             publish_edits(root, self._done, edits)
 
-    def add_changed(self, undelivered: Container[int]) -> None:
+    def add_changed(self, changes: ReceivedChanges) -> None:
+        prefix = changes.target.prefix if changes.target else ""
+        branches = changes.target.list_branches() if changes.target and prefix else ()
         for number, (row, files) in self._waiting.items():
-            if number not in undelivered:
-                self._add_result(row, files)
+            branch = f"{prefix}/{number}"
+            if number not in changes.undelivered:
+                self._add_result(row, files, branch if branch in branches else "")
         self._waiting.clear()
