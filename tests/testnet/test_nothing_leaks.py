@@ -197,7 +197,7 @@ def plant_in_items_and_seeds(project: Project) -> None:
     project.plant("data/id_rsa", "key in a seed")
     project.run("coterie exec --state data true", REFUSED)
     project.run("coterie exec --state data --name seeded true", REFUSED)
-    project.run("coterie state upload uploaded data", 1)
+    project.run("coterie state upload uploaded data", REFUSED)
 
 
 def plant_in_maps_and_workflows(project: Project) -> None:
