@@ -18,7 +18,8 @@ EXPORT_S_MAX: Final = 120.0
 TOML_BYTES_MAX: Final = 32 * 1024 * 1024
 PROJECT_FILE: Final = "pyproject.toml"
 UV_LOCK: Final = "uv.lock"
-EXPORTERS: Final = {"poetry.lock": ("poetry", "export"), "pdm.lock": ("pdm", "export")}
+PDM_LOCK: Final = "pdm.lock"
+EXPORTERS: Final = {"poetry.lock": ("poetry", "export"), PDM_LOCK: ("pdm", "export")}
 """These print a requirements file with hashes and indexes."""
 USE_ENVIRONMENT: Final = "name the project's virtual environment instead"
 _UNSUPPORTED: Final = ("Pipfile.lock", "pixi.lock", "conda-lock.yml", "requirements.lock")

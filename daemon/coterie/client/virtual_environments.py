@@ -14,6 +14,7 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from coterie.client.lock_files import (
+    PDM_LOCK,
     PROJECT_FILE,
     UV_LOCK,
     Table,
@@ -124,12 +125,12 @@ def _take_locked(project: Path, versions: dict[str, str]) -> tuple[list[Table], 
         for entry in matches:
             if versions.pop(entry["name"], None) is None:  # another platform has it from another index
                 continue
-            if "lines" in entry:
-                lines += entry["lines"]
+            if "pin" in entry:
+                lines += (*entry["options"], entry["pin"])
             else:
                 wheels = [wheel for other in matches if other["name"] == entry["name"] for wheel in other["wheels"]]
                 packages.append(entry | {"wheels": wheels})
-        bound.update(entry["name"] for entry in entries if "lines" in entry)
+        bound.update(entry["name"] for entry in entries if entry.get("options"))
     name = min(bound & versions.keys(), default=None)
     if name is not None:
         raise UserError(
@@ -174,13 +175,17 @@ def _convert_uv_package(package: Table, project: Path) -> Table:
 
 
 def _read_hashed_entries(document: Table, lock: Path) -> Iterator[Table]:
-    """Poetry records the index of each package. PDM does not, so each can come from any of the project's."""
+    """Poetry records the index of each package. PDM does not, so each can come from any of the project's.
+
+    It can also come from an index in the user's own settings of PDM, and then only its hash keeps another one out.
+    """
     shared = [source["url"] for source in get_table(read_project_file(lock.parent), "tool", "pdm").get("source", ())]
     for package in document.get("package", ()):
         source = package.get("source", {})
         urls = [source["url"]] if source.get("type") == "legacy" else shared
         options = [f"--extra-index-url {remove_logins(url)}" for url in urls if is_remote(url) and not is_pypi(url)]
         hashes = [f"--hash={file['hash']}" for file in package.get("files", ()) if file["hash"].startswith("sha")]
-        if options and hashes:
-            name, version = _normalize(package["name"]), package["version"]
-            yield {"name": name, "version": version, "lines": [*options, " ".join((f"{name}=={version}", *hashes))]}
+        if hashes and (options or lock.name == PDM_LOCK):
+            name = _normalize(package["name"])
+            pin = " ".join((f"{name}=={package['version']}", *hashes))
+            yield {"name": name, "version": package["version"], "options": options, "pin": pin}

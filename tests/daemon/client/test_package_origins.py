@@ -229,6 +229,21 @@ def test_an_environment_of_poetry_takes_the_index_from_its_lock(pip_team) -> Non
         pip_team.read(".venv")
 
 
+def test_an_environment_of_pdm_keeps_the_hashes_of_its_lock_whichever_index_it_used(pip_team) -> None:
+    wheel = pip_team.indexes.publish("private", "teamlib")
+    pip_team.create_environment("private")
+    lock = f"""
+        [[package]]
+        name = "teamlib"
+        version = "1.0"
+        files = [{{file = "{wheel.name}", hash = "sha256:{digest(wheel)}"}}]
+    """
+    pip_team.write("pdm.lock", lock)
+    with pytest.raises(UserError, match="installing the requirements failed"):
+        pip_team.install(pip_team.read(".venv"))
+    assert pip_team.install(pip_team.read(".venv"), PIP_INDEX_URL=pip_team.indexes.url("private")) == "private 1.0"
+
+
 def test_pip_never_falls_back_from_an_index_that_the_machine_cannot_use(pip_team, tmp_path) -> None:
     with serve_indexes(tmp_path) as stopped:
         unreachable = stopped.url("private")
