@@ -12,8 +12,8 @@ from zipfile import ZipFile, ZipInfo
 from coterie.client.calls.client import Client
 from coterie.client.stored_values import filter_by_repository
 from coterie.engine.definition import parse_strings
-from coterie.formats.checked_secrets import refuse_index_logins
 from coterie.formats.file_archive import CHUNK_BYTES
+from coterie.formats.package_sources import refuse_index_logins
 from coterie.source.git.repository_names import find_repository_names
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secrets.secret_validation import validate_name, validate_value

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, Literal
 from urllib.parse import unquote, urlsplit
 
-from coterie.formats.package_sources import is_pypi, is_remote, remove_logins
+from coterie.formats.package_sources import has_login, is_pypi, is_remote, remove_logins
 from coterie.system.pip_settings import (
     EXTRA_INDEXES,
     INDEX,
@@ -57,7 +57,7 @@ class ConfiguredIndexes:
         known: set[str] = set()
         with suppress(OSError, netrc.NetrcParseError):  # pip ignores such a file too
             known.update(netrc.netrc(os.environ.get("NETRC") or Path.home() / ".netrc").hosts)
-        return [remove_logins(url) for url in urls if remove_logins(url) != url or urlsplit(url).hostname in known]
+        return [remove_logins(url) for url in urls if has_login(url) or urlsplit(url).hostname in known]
 
     def prepare(self, tree: Path, directory: Path) -> Settings:
         """Return the settings that make a machine's pip, in `directory` of the source `tree`, use the same indexes."""

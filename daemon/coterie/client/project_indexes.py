@@ -49,7 +49,7 @@ def refuse_unused(named: Iterable[ProjectIndex], used: Iterable[str]) -> None:
             raise UserError(
                 f"{path} names the index {remove_logins(url)}, which the machines would not use",
                 "use a lock file or a requirements file that names that index; or give the job the index that has "
-                "your packages, as with --env PIP_INDEX_URL=URL",
+                "your packages, as with --secret PIP_INDEX_URL=URL",
             )
 
 

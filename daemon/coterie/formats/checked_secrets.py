@@ -46,10 +46,3 @@ class CheckedSecrets(NamedTuple):
 def is_credential(name: str, value: str) -> bool:
     """Tell the credentials in a file such as `.env` from its settings, such as `HOST=localhost`."""
     return bool(re.search(_CREDENTIAL_NAME, name.upper()) or re.search(_URL_WITH_PASSWORD, value))
-
-
-def refuse_index_logins(variables: Mapping[str, str]) -> None:
-    """Raise UserError. These are variables that are no secrets, so every machine can read them."""
-    for name, value in variables.items():
-        if name.startswith(("PIP_", "UV_")) and re.search(_URL_WITH_PASSWORD, value):
-            raise UserError(f"the variable {name} has the login for an index", "pass it as a secret instead")

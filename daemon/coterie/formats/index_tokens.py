@@ -14,15 +14,15 @@ from coterie.formats.secret_finder import SECRET_CHARS_MIN
 _PREFIX: Final = "hidden-by-coterie-"
 _DIGEST_CHARS: Final = 16
 _PLACEHOLDER: Final = re.compile(rf"{_PREFIX}[0-9a-f]{{{_DIGEST_CHARS}}}")
-_URL: Final = re.compile(r"""(https?://[^/?\s"]+)([^\s"]*)""", re.IGNORECASE)
+_URL: Final = re.compile(r"""(https?://[^/?\s"]+)([^\s"',\]]*)""", re.IGNORECASE)
 _SEPARATOR: Final = "[/?&=]"
 
 
 class IndexTokens:
-    """The possible tokens in some URLs. The URLs of an index's files have them too, in other places."""
+    """The possible tokens in the URLs of some texts. The URLs of an index's files have them too, in other places."""
 
-    def __init__(self, urls: Iterable[str]) -> None:
-        paths = (match[2] for url in urls if (match := _URL.match(url)))
+    def __init__(self, texts: Iterable[str]) -> None:
+        paths = (url[2] for text in texts for url in _URL.finditer(text))
         parts = {part for path in paths for part in re.split(_SEPARATOR, path) if len(part) >= SECRET_CHARS_MIN}
         self._tokens = {_build_placeholder(part): part for part in sorted(parts, key=len, reverse=True)}
 

@@ -11,6 +11,8 @@ from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
+from coterie_protocols.errors import UserError
+
 if TYPE_CHECKING:
     from importlib.metadata import Distribution
 
@@ -61,6 +63,17 @@ def rewrite_requirements(requirements: Sequence[str], rewrite: Callable[[str], s
 def remove_logins(text: str) -> str:
     """The user in a URL of SSH stays, because it is no credential."""
     return _LOGIN.sub("", text)
+
+
+def has_login(text: str) -> bool:
+    return _LOGIN.search(text) is not None
+
+
+def refuse_index_logins(variables: Mapping[str, str]) -> None:
+    """Raise UserError. These are variables that are no secrets, so every machine can read them."""
+    for name, value in variables.items():
+        if name.startswith(("PIP_", "UV_")) and has_login(value):
+            raise UserError(f"the variable {name} has the login for an index", "pass it as a secret instead")
 
 
 def is_remote(location: str) -> bool:

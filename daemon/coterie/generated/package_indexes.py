@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 
 from coterie.formats.generated_steps import LOGIN_SECRET
 from coterie.formats.index_tokens import IndexTokens, find_hidden_origin
-from coterie.formats.package_sources import PackageSources, is_pypi, is_remote, remove_logins
+from coterie.formats.package_sources import PackageSources, has_login, is_pypi, is_remote, remove_logins
 from coterie.generated.local_requirements import read_index_options, to_path
 from coterie.system.pip_settings import (
     INDEX,
@@ -55,7 +55,7 @@ class PackageIndexes:
         if not all(map(is_remote, passed)):
             raise UserError(f"the secret {LOGIN_SECRET} is not a login for an index", _advise_login("HOST"))
         known = [url for part in (self._own, self._listed) for option in LOCATIONS for url in part.get(option, ())]
-        urls = [urlsplit(url) for url in (*known, *passed) if remove_logins(url) != url]
+        urls = [urlsplit(url) for url in (*known, *passed) if has_login(url)]
         return {url.hostname or "": (unquote(url.username or ""), unquote(url.password or "")) for url in urls}
 
     def _list_required(self) -> Iterator[tuple[str, str]]:
@@ -146,7 +146,7 @@ def read_index_tokens() -> IndexTokens:
     """Return those in the secret and in this machine's settings. Raise UserError."""
     settings = read_pip_settings()
     own = (url for option in LOCATIONS for url in settings.get(option, ()))
-    return IndexTokens((*os.environ.get(LOGIN_SECRET, "").split(), *own))
+    return IndexTokens((os.environ.get(LOGIN_SECRET, ""), *own))
 
 
 def restore_tokens(text: str, tokens: IndexTokens) -> str:

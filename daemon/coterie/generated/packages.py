@@ -75,7 +75,7 @@ def _install(requirements: Sequence[str], directory: Path, tokens: IndexTokens) 
     command = [*pip, "install", "--disable-pip-version-check", "--no-input", "-c", str(_declare_coterie(directory))]
     if NO_DEPENDENCIES in lines:
         command.append(NO_DEPENDENCIES)
-    if IndexTokens(os.environ.get(LOGIN_SECRET, "").split()):
+    if IndexTokens([os.environ.get(LOGIN_SECRET, "")]):
         command.append("--no-cache-dir")  # the pages of an index can repeat its token
     with indexes.provide_variables() as env:
         for part in _divide(lines):

@@ -6,7 +6,7 @@ import stat
 from typing import Final
 
 from coterie.formats.index_tokens import IndexTokens
-from coterie.formats.package_sources import remove_logins
+from coterie.formats.package_sources import has_login
 
 KEY_SEARCH_BYTES: Final = 16 * 1024
 """A key can follow a chain of certificates in its file."""
@@ -31,7 +31,6 @@ _DER_PRIVATE_KEY: Final = re.compile(
 """PKCS #1, #8 and #12 and SEC 1 begin with a version, and an encrypted key with a password-based algorithm."""
 UV_SETTINGS: Final = "uv.toml"
 _INSTALLER_SETTINGS: Final = tuple(f"/{name}" for name in (UV_SETTINGS, "pip.conf", "pip.ini", ".condarc"))
-_URL: Final = re.compile(r"""https?://[^\s"',]+""")
 
 
 def has_credentials_name(name: str) -> bool:
@@ -58,10 +57,8 @@ def has_credentials(path: str, *, is_known_file: bool = False) -> bool:
             os.close(descriptor)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False
-    if path.endswith(_INSTALLER_SETTINGS) and _has_login(start.decode(errors="replace")):
-        return True
+    if path.endswith(_INSTALLER_SETTINGS):
+        settings = start.decode(errors="replace")
+        if has_login(settings) or IndexTokens([settings]):
+            return True
     return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start) or _DER_PRIVATE_KEY.match(start))
-
-
-def _has_login(settings: str) -> bool:
-    return remove_logins(settings) != settings or bool(IndexTokens(_URL.findall(settings)))

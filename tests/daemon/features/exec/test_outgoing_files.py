@@ -257,7 +257,8 @@ def test_the_login_of_an_index_neither_travels_nor_is_dropped_with_its_index(any
     submit("--exclude uv.toml true")
     assert "uv.toml" not in list_sent()
     Path("uv.toml").write_text('index-url = "https://pypi.example.org"')
-    assert "has the login" in refuse(f"--env PIP_INDEX_URL=https://me:{MARK}@pypi.example.org true").message
+    for login in (f"me:{MARK}", MARK):
+        assert "has the login" in refuse(f"--env PIP_INDEX_URL=https://{login}@pypi.example.org true").message
     submit("true")
     assert "uv.toml" in list_sent()
 

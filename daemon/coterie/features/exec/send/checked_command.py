@@ -16,8 +16,8 @@ from coterie.features.exec.send.machines import select_machines
 from coterie.features.exec.send.output_paths import find_item_aliases, rewrite_arguments
 from coterie.features.exec.send.standard_input import has_unsent_input
 from coterie.features.exec.send.workflow import WorkflowBuilder
-from coterie.formats.checked_secrets import refuse_index_logins
 from coterie.formats.generated_steps import name_project
+from coterie.formats.package_sources import refuse_index_logins
 from coterie.formats.submitter import Submitter
 from coterie_protocols.errors import UserError
 
