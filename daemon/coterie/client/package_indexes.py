@@ -11,7 +11,14 @@ from pathlib import Path
 from typing import Any, Final, Literal
 from urllib.parse import unquote, urlsplit
 
-from coterie.formats.package_sources import has_login, is_pypi, is_remote, remove_logins
+from coterie.formats.package_sources import (
+    has_login,
+    is_other_index,
+    is_pypi,
+    is_remote,
+    normalize_index,
+    remove_logins,
+)
 from coterie.system.pip_settings import (
     EXTRA_INDEXES,
     INDEX,
@@ -44,12 +51,11 @@ class ConfiguredIndexes:
 
     def list_remote(self) -> list[str]:
         locations = (location for option in LOCATIONS for location in self.settings.get(option, ()))
-        return [remove_logins(url).rstrip("/") for url in locations if is_remote(url) and not is_pypi(url)]
+        return [normalize_index(url) for url in locations if is_other_index(url)]
 
     def list_private(self) -> list[str]:
         """Return the remote indexes that only the caller's own settings name."""
-        published = {remove_logins(url).rstrip("/") for url in self.published}
-        return [url for url in self.list_remote() if url not in published]
+        return [url for url in self.list_remote() if url not in self.published]
 
     def list_guarded(self) -> list[str]:
         """Return the indexes for which the caller has a login."""
@@ -113,7 +119,7 @@ def read_uv_indexes(directory: Path) -> ConfiguredIndexes:
         try:
             for option, location in _read_uv_file(path):
                 if path.name == "pyproject.toml":
-                    published.add(location)
+                    published.add(normalize_index(location))
                 is_url = is_remote(location) or location.startswith("file:")
                 settings.setdefault(option, []).append(location if is_url else str(path.parent / location))
         except (ValueError, KeyError, TypeError, AttributeError, OSError):  # the error could quote a login

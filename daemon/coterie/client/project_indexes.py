@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.client.lock_files import PROJECT_FILE, TOML_BYTES_MAX, get_table, read_project_file, read_toml
-from coterie.formats.package_sources import is_pypi, is_remote, remove_logins
+from coterie.formats.package_sources import is_other_index, normalize_index, remove_logins
 from coterie.system.input_files import decode_text, read_input_file
 from coterie_protocols.errors import UserError
 
@@ -43,15 +43,11 @@ def find_in_manifests(project: Path, *, is_locked: bool = False) -> Iterator[Pro
 
 def refuse_unused(named: Iterable[ProjectIndex], used: Iterable[str]) -> None:
     """Raise UserError."""
-    known = set(map(_normalize, used))
+    known = set(map(normalize_index, used))
     for path, url in named:
-        if is_remote(url) and not is_pypi(url) and _normalize(url) not in known:
+        if is_other_index(url) and normalize_index(url) not in known:
             raise UserError(
                 f"{path} names the index {remove_logins(url)}, which the machines would not use",
                 "use a lock file or a requirements file that names that index; or give the job the index that has "
                 "your packages, as with --secret PIP_INDEX_URL=URL",
             )
-
-
-def _normalize(url: str) -> str:
-    return remove_logins(url).rstrip("/")

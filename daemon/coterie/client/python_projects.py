@@ -24,7 +24,7 @@ from coterie.client.lock_files import (
     run_uv,
 )
 from coterie.client.package_indexes import ConfiguredIndexes, choose_indexes, read_uv_indexes
-from coterie.client.project_indexes import ProjectIndex, find_in_manifests
+from coterie.client.project_indexes import ProjectIndex, find_in_lines, find_in_manifests
 from coterie.client.relocated_packages import Relocator
 from coterie.formats.generated_steps import NO_DEPENDENCIES
 from coterie.formats.package_sources import is_pypi
@@ -32,7 +32,6 @@ from coterie_protocols.errors import UserError
 
 _SCRIPT_METADATA: Final = re.compile(r"^# /// script\n((?:#(?: .*)?\n)*)# ///$", re.MULTILINE)
 """See PEP 723."""
-_INDEX_OPTION: Final = re.compile(r"(?:-i|--index-url|--extra-index-url)[= ]*(\S+)")
 _OWN_INDEX: Final = ("-i", "--index-url", "--no-index")
 
 
@@ -127,7 +126,7 @@ def _refuse_unlocked_sources(path: Path, document: Table, indexes: ConfiguredInd
 def _export_requirements(lock: Path) -> list[str]:
     """Only its hash keeps pip from taking a package from the wrong one of several indexes."""
     lines = split_lines(run_tool(EXPORTERS[lock.name], lock.parent, lock))
-    indexes = {line: match[1] for line in lines if (match := _INDEX_OPTION.match(line))}
+    indexes = {line: url for line in lines for url in find_in_lines(line)}
     if not all(map(is_pypi, indexes.values())):
         for line in lines:
             if re.match(r"[\w.\[\],-]+==", line) and "--hash" not in line:

@@ -30,7 +30,7 @@ from coterie.client.project_indexes import find_in_lists, find_in_manifests
 from coterie.client.python_projects import Packages, resolve_with_uv
 from coterie.client.relocated_packages import Relocator
 from coterie.formats.generated_steps import NO_DEPENDENCIES
-from coterie.formats.package_sources import digest_code, is_pypi, is_remote, name_build, remove_logins
+from coterie.formats.package_sources import digest_code, is_other_index, is_pypi, name_build, remove_logins
 from coterie_protocols.errors import UserError
 
 _PATCHED: Final = ("setuptools", "wheel")
@@ -183,7 +183,7 @@ def _read_hashed_entries(document: Table, lock: Path) -> Iterator[Table]:
     for package in document.get("package", ()):
         source = package.get("source", {})
         urls = [source["url"]] if source.get("type") == "legacy" else shared
-        options = [f"--extra-index-url {remove_logins(url)}" for url in urls if is_remote(url) and not is_pypi(url)]
+        options = [f"--extra-index-url {remove_logins(url)}" for url in urls if is_other_index(url)]
         hashes = [f"--hash={file['hash']}" for file in package.get("files", ()) if file["hash"].startswith("sha")]
         if hashes and (options or lock.name == PDM_LOCK):
             name = _normalize(package["name"])

@@ -80,6 +80,14 @@ def is_remote(location: str) -> bool:
     return location.lower().startswith(("http://", "https://"))
 
 
+def is_other_index(location: str) -> bool:
+    return is_remote(location) and not is_pypi(location)
+
+
+def normalize_index(url: str) -> str:
+    return remove_logins(url).rstrip("/")
+
+
 def is_pypi(location: str) -> bool:
     return is_remote(location) and urlsplit(location).hostname in _PYPI_HOSTS
 
