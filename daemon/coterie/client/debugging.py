@@ -36,7 +36,7 @@ from coterie.source.manifest import (
     encode_manifest,
 )
 from coterie.source.tree import pack_files
-from coterie.source.value_files import DEFAULT_VALUE_FILES, find_value_files
+from coterie.source.value_files import find_value_files, is_default_value_file
 from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 
@@ -119,9 +119,7 @@ class DebugClient:
     def _pack_changes(self, tree: Path, theirs: Manifest, archive: Path) -> tuple[Manifest, Sequence[str]]:
         """Write the files that differ from the job's to `archive`. Return the changes and the paths left out."""
         changes = compare_manifests(theirs, build_manifest(tree)) if theirs else {}
-        defaults = [
-            name for name in changes if Path(name).name in DEFAULT_VALUE_FILES
-        ]  # also those that only the job has
+        defaults = list(filter(is_default_value_file, changes))  # also those that only the job has
         for name in (*defaults, *find_value_files(tree, self._value_files, (*theirs, *changes))):
             changes.pop(name, None)
         written = [name for name, version in changes.items() if version != DELETED]

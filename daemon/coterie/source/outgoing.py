@@ -24,10 +24,9 @@ from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.listing import Tracking, list_below, list_unignored
 from coterie.source.patterns import Patterns
 from coterie.source.relative_paths import is_in_git
-from coterie.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files
+from coterie.source.value_files import EXCLUSION_REASON, find_value_files, is_default_value_file
 
 CREDENTIALS_REASON: Final = "it looks like credentials"
-_VALUE_FILE_SUFFIXES: Final = tuple(f"/{name}" for name in DEFAULT_VALUE_FILES)
 
 
 class Outgoing:
@@ -165,7 +164,3 @@ class Outgoing:
             real = os.path.relpath(os.path.realpath(f"{self.root}/{directory}"), self._real_root)
             self._real_directories[directory] = f"{real}/".removeprefix("./")
         return self._real_directories[directory] + last_part
-
-
-def is_default_value_file(name: str) -> bool:
-    return f"/{name}".endswith(_VALUE_FILE_SUFFIXES)

@@ -4,9 +4,9 @@ import os
 import shlex
 from pathlib import Path
 
-from coterie.source.outgoing import is_default_value_file
 from coterie.source.relative_paths import list_parents
 from coterie.source.selection import Selection
+from coterie.source.value_files import is_default_value_file
 from coterie.source.walker import IsSkipped, walk
 from coterie_protocols.errors import UserError, format_truncated_list
 

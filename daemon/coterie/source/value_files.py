@@ -12,6 +12,10 @@ DEFAULT_VALUE_FILES: Final = (".secrets", ".vars", ".env")
 EXCLUSION_REASON: Final = "a file of secrets or variables is included only as it was committed"
 
 
+def is_default_value_file(name: str) -> bool:
+    return name.rpartition("/")[2] in DEFAULT_VALUE_FILES
+
+
 def find_value_files(root: Path, explicit: Iterable[Path] = (), names: Iterable[str] = ()) -> frozenset[str]:
     """Return the paths, relative to `root`, of the default and `explicit` value files that exist in that tree.
 

@@ -15,8 +15,8 @@ from typing import IO, Final
 from coterie.source.data_directories import DATA_DIR_FILES, DataDirectories
 from coterie.source.git.git_command import GitFailed, run_git
 from coterie.source.listing import SUBMODULE_DEPTH_MAX, list_added
-from coterie.source.outgoing import CREDENTIALS_REASON, Outgoing, is_default_value_file
-from coterie.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files
+from coterie.source.outgoing import CREDENTIALS_REASON, Outgoing
+from coterie.source.value_files import DEFAULT_VALUE_FILES, EXCLUSION_REASON, find_value_files, is_default_value_file
 from coterie_protocols.errors import UserError
 
 FILES_MAX: Final = 200_000
