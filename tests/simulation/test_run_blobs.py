@@ -17,6 +17,7 @@ from coterie.node.ports.blobs import BlobRemoval
 from coterie.node.store.blobs import BlobStore
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import TryLater
 from simulation.job_state import run_in_virtual_time
 from simulation.memory_streams import MemoryStreams
 from simulation.swarm import Member, Swarm, SwarmSettings
@@ -186,5 +187,40 @@ def test_a_fetched_blob_is_attached(tmp_path: Path) -> None:
         blob = await team.store(run)
         await team.services["founder"].fetch(blob, run, [team.swarm.machines["pilot"].peer_id])
         assert await team.list_holders(blob, run) == {"pilot", "founder"}
+
+    team.play(scene)
+
+
+@pytest.mark.parametrize("damaged", ["pilot", "founder"])
+def test_a_full_machine_reads_from_a_holder_of_an_intact_copy(tmp_path: Path, monkeypatch, damaged: str) -> None:
+    team = Team(tmp_path, FOUNDER, PILOT, LAPTOP)
+
+    async def read(blob: Cid, run: RunId) -> bytes:
+        return b"".join([chunk async for chunk in team.services["laptop"].read(blob, run, ())])
+
+    async def scene() -> None:
+        run = await team.submit("founder")
+        blob = await team.store(run)
+        assert await team.services["pilot"].copy(blob, run)
+        monkeypatch.setattr(DiskFiles, "has_room", lambda _: False)
+        assert await read(blob, run) == RESULT
+        assert not team.swarm.machines["laptop"].files.has(blob)
+        team.swarm.machines[damaged].files.get_path(blob).write_bytes(RESULT.upper())
+        assert await read(blob, run) == RESULT
+
+    team.play(scene)
+
+
+def test_a_full_machine_passes_on_no_complete_blob_that_is_wrong(tmp_path: Path, monkeypatch) -> None:
+    team = Team(tmp_path, FOUNDER, PILOT)
+
+    async def scene() -> None:
+        run = await team.submit("founder")
+        blob = await team.store(run)
+        monkeypatch.setattr(DiskFiles, "has_room", lambda _: False)
+        monkeypatch.setattr(ServedStore, "verify_sync", lambda *_: True)
+        team.swarm.machines["pilot"].files.get_path(blob).write_bytes(RESULT.upper())
+        with pytest.raises(TryLater, match="damaged"):
+            await anext(team.services["founder"].read(blob, run, ()))
 
     team.play(scene)

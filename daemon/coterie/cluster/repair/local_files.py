@@ -81,6 +81,10 @@ class LocalFiles(Protocol):
 
     async def measure_allowance(self) -> Allowance: ...
 
+    def has_room(self, size: int = 0) -> bool:
+        """Return whether the machine stays fit for jobs after it has stored that many more bytes."""
+        ...
+
     async def fetch(self, file: File, holder: PeerId) -> bool:
         """Store a copy at the expense of its holder's quota. Return False if this machine declines it."""
         ...
@@ -151,6 +155,9 @@ class DiskFiles:
             return Allowance(self.compute_oldest_ms())
         return Allowance(self.compute_oldest_ms(), bytes_max - sum(blob.bytes for blob in evictable))
 
+    def has_room(self, size: int = 0) -> bool:
+        return size <= measure_headroom(self.data_dir, FIT_ABOVE_RESERVES)
+
     async def fetch(self, file: File, holder: PeerId) -> bool:
         if file.series:
             return await self._fetch_attached(file, holder)
@@ -170,7 +177,7 @@ class DiskFiles:
         is_required_by_series = file.is_required and bool(file.series)
         if self.blobs.get_removal(file.cid) is not None and not is_required_by_series:
             return False
-        if file.size > measure_headroom(self.data_dir, FIT_ABOVE_RESERVES):
+        if not self.has_room(file.size):
             return False
         await self.fetcher.require((file.cid,), (holder,), member=holder)
         if not is_required_by_series:  # until it is attached, only its grace period protects it

@@ -4,7 +4,8 @@ Every holder attaches such a blob to the run's series, which is how retention an
 `retention/attached_blobs.py`.
 """
 
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -18,6 +19,8 @@ from coterie.node.interface import Node
 from coterie.node.ports.blobs import Blobs
 from coterie.node.ports.network import Unreachable
 from coterie.node.transfer.blob_fetcher import BlobFetcher
+from coterie.node.transfer.fetch_server import read_blob
+from coterie.system.disk import DiskFailed
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
@@ -50,6 +53,24 @@ class RunBlobs:
         known_run = self._get_run(run)
         await self.fetcher.require((blob,), sources, member=account)
         await self._attach(blob, known_run, account)
+
+    async def read(self, blob: Cid, run: RunId, sources: Sequence[PeerId]) -> AsyncGenerator[bytes]:
+        """Yield a blob, and store it too unless the disk is full. Raise UserError, also after some chunks."""
+        is_stored = await self._fetch_if_room(blob, run, sources)
+        chunks = read_blob(self.blobs, blob, 0) if is_stored else self.fetcher.pass_through(blob, sources)
+        async with aclosing(chunks):
+            async for chunk in chunks:
+                yield chunk
+
+    async def _fetch_if_room(self, blob: Cid, run: RunId, sources: Sequence[PeerId]) -> bool:
+        if not self.blobs.has(blob) and not self.files.has_room():
+            return False
+        try:
+            await self.fetch(blob, run, sources)
+        except DiskFailed as error:  # its size was not known
+            log.debug("a result is read without being stored", blob=blob, reason=error.message)
+            return False
+        return True
 
     async def copy(self, blob: Cid, run: RunId) -> bool:
         """Give one other member a copy of a local blob, and return whether one has stored and attached it."""

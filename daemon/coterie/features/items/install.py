@@ -1,7 +1,7 @@
 """Lets this machine run dispatchers and pilots, and adds the routes that read a list. They are for the owner only."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from functools import partial
 from pathlib import Path
 from typing import Annotated, Final
@@ -29,7 +29,6 @@ from coterie.features.items.reader import ResultReader
 from coterie.features.items.service import ItemsService
 from coterie.node.interface import Node
 from coterie.node.ports.tasks import ArtifactStore, LogWriter
-from coterie.node.transfer.fetch_server import read_blob
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotFound
@@ -119,15 +118,8 @@ def _add_routes(host: FeatureHost, reader: ResultReader) -> None:
     @routes.get("/v1/lists/{run}/{job}/blobs/{cid}", media_type=_BYTES, tags=["exec"])
     async def read_list_blob(run: str, job: str, cid: str) -> StreamResponse:
         """Download a blob that a result of a list names, fetching it from another machine if necessary."""
-
-        @asynccontextmanager
-        async def download() -> AsyncGenerator[AsyncIterator[bytes]]:
-            blob = parse_user_cid(cid)
-            await reader.fetch(_get_list(host.node, run, job), blob)
-            async with aclosing(read_blob(host.blobs, blob, 0)) as chunks:
-                yield chunks
-
-        return StreamResponse(download, _BYTES)
+        chunks = reader.read_blob(_get_list(host.node, run, job), parse_user_cid(cid))
+        return StreamResponse(partial(aclosing, chunks), _BYTES)
 
     def open_downloads(run: str, job: str) -> ListDownloads:
         return ListDownloads(reader, _get_list(host.node, run, job), job, host.settings.data_dir)

@@ -1,7 +1,9 @@
 """Serves the committed results of a list to this machine's clients, from wherever they are."""
 
-from collections.abc import Iterator
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing
 from dataclasses import asdict, dataclass, field
+from io import BytesIO
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -10,7 +12,7 @@ import trio
 
 from coterie.features.items.journal.journal import Cursor, Excerpt, Journal, select_intact
 from coterie.features.items.journal.manifest import Blob, Manifest
-from coterie.features.items.journal.segments import read_segment_untrusted
+from coterie.features.items.journal.segments import SEGMENT_BYTES_MAX, read_segment_untrusted
 from coterie.features.items.journal.stored import StoredJournals, list_workers
 from coterie.features.items.live_claims import find_live_claim
 from coterie.features.items.messages import LINK_FAILURES, Page, Read
@@ -175,13 +177,25 @@ class ResultReader:
         return _Cached(journal, trio.current_time() + SAVE_TTL_S, may_lack_results=bool(warnings))
 
     async def _read_segment(self, run: Run, segment: Blob, excerpt: Excerpt) -> bytes:
-        await self.fetch(run, segment.cid)
-        path = await self.journals.run_blobs.blobs.materialize(segment.cid)
+        content = BytesIO()
+        async with aclosing(self.read_blob(run, segment.cid)) as chunks:
+            async for chunk in chunks:
+                if content.tell() > SEGMENT_BYTES_MAX:
+                    raise BadMessage("a segment of results is too large")
+                content.write(chunk)
 
         def read() -> bytes:
-            return _encode(select_intact(read_segment_untrusted(path)[excerpt.skipped :], set(excerpt.archives)))
+            return _encode(select_intact(read_segment_untrusted(content)[excerpt.skipped :], set(excerpt.archives)))
 
         return await trio.to_thread.run_sync(read)
+
+    async def read_blob(self, run: Run, blob: Cid) -> AsyncGenerator[bytes]:
+        try:
+            async with aclosing(self.journals.run_blobs.read(blob, run.id, list_workers(run))) as chunks:
+                async for chunk in chunks:
+                    yield chunk
+        except TryLater as error:
+            raise _explain_missing(self.journals.node, run, error) from None
 
     async def fetch(self, run: Run, blob: Cid) -> None:
         try:

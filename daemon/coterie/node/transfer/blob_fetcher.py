@@ -23,7 +23,7 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.effects import WatchBlob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater, UserError
-from coterie_protocols.formats.unixfs import compute_file_cid
+from coterie_protocols.formats.unixfs import compute_file_cid, create_hasher_for
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import TransferEstimated
 from coterie_protocols.sync.requests import AwaitRequest
@@ -181,6 +181,26 @@ class BlobFetcher:
                 f"the blob transfer stalled for {STALL_TIMEOUT_S:g} s", "check the connections with `coterie peer list`"
             )
 
+    async def pass_through(self, cid: Cid, sources: Sequence[PeerId]) -> AsyncGenerator[bytes]:
+        """Yield a blob from other members, without storing it. Raise TryLater.
+
+        The last chunk comes only once the whole is verified, so the caller must use nothing before the end.
+        """
+        hasher = create_hasher_for(cid)
+        held = b""
+        try:
+            async with aclosing(BlobDownload(self._network, cid).stream(self._rank_peers(sources))) as chunks:
+                async for chunk in chunks:
+                    hasher.update(chunk)
+                    if held:
+                        yield held
+                    held = chunk
+        except Unreachable:
+            raise TryLater(f"no reachable peer has blob {cid}", "try again when more peers are connected") from None
+        if hasher.cid() != cid:
+            raise TryLater(f"blob {cid} arrived damaged", "run `coterie store verify` on the other machines")
+        yield held
+
     async def has_expired(self, cid: Cid, sources: Iterable[PeerId]) -> bool:
         """Return whether a blob was evicted here and no other member has it. The caller must limit the time.
 
@@ -288,19 +308,21 @@ class BlobFetcher:
                 await self._store(cid, _yield_once(content), 0, member)
                 fetch.is_stored = True
                 return True
-            connected = self._network.connected()
-            members = sorted(self._members(), key=self._speeds.estimate, reverse=True)
-            connected_peers = [peer for peer in dict.fromkeys((*sources, *members)) if peer in connected]
-            if connected_peers:
-                nearer = self._speeds.find_nearer(connected_peers, connected_peers[0])[:NEARER_PEERS_MAX]
-                connected_peers = list(dict.fromkeys((*nearer, *connected_peers)))
-            # In a large coterie, an online peer may need to be dialed first.
-            unconnected_sources = [peer for peer in sources if peer not in connected]
-            peers = (*connected_peers, *unconnected_sources)
-            fetch.is_stored = await self._fetch_from_peers(cid, peers, member, size_bytes)
+            fetch.is_stored = await self._fetch_from_peers(cid, self._rank_peers(sources), member, size_bytes)
             return fetch.is_stored
         finally:
             self._fetching.pop(cid).done.set()
+
+    def _rank_peers(self, sources: Sequence[PeerId]) -> Sequence[PeerId]:
+        connected = self._network.connected()
+        members = sorted(self._members(), key=self._speeds.estimate, reverse=True)
+        connected_peers = [peer for peer in dict.fromkeys((*sources, *members)) if peer in connected]
+        if connected_peers:
+            nearer = self._speeds.find_nearer(connected_peers, connected_peers[0])[:NEARER_PEERS_MAX]
+            connected_peers = list(dict.fromkeys((*nearer, *connected_peers)))
+        # In a large coterie, an online peer may need to be dialed first.
+        unconnected_sources = [peer for peer in sources if peer not in connected]
+        return (*connected_peers, *unconnected_sources)
 
     async def _fetch_from_peers(
         self, cid: Cid, peers: Sequence[PeerId], member: PeerId | None, size_bytes: int

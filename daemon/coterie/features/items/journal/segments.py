@@ -56,9 +56,9 @@ def _add_bytes(archive: ZipFile, name: str, data: bytes) -> None:
     add_member(archive, ZipInfo(name), iter((data,)), len(data))
 
 
-def read_segment_untrusted(path: Path) -> list[Record]:
+def read_segment_untrusted(file: Path | IO[bytes]) -> list[Record]:
     """Raise BadMessage or OSError."""
-    with _open_segment(path) as archive:
+    with _open_segment(file) as archive:
         return _read_records(archive)
 
 
@@ -73,9 +73,9 @@ def _read_rows(archive: ZipFile) -> list[Row]:
 
 
 @contextmanager
-def _open_segment(path: Path) -> Generator[ZipFile]:
+def _open_segment(file: Path | IO[bytes]) -> Generator[ZipFile]:
     try:
-        with ZipFile(path) as archive:
+        with ZipFile(file) as archive:
             if sum(info.file_size for info in archive.infolist()) > SEGMENT_BYTES_MAX:
                 raise BadMessage("a segment of results is too large")
             yield archive
