@@ -27,7 +27,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.results import EVENT_LOST
 from coterie_protocols.scheduling.tasks.step_records import Annotation, JobSteps, StepRecord, encode_steps
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, key, run_of, spec, submit
 from support.fake_daemon import RUN, T0, FakeDaemon
 from support.oidc_harness import FETCHED
 from support.service_harness import OTHER, REQUEST, ServiceHarness, make_two_member_harness
@@ -222,6 +222,14 @@ async def test_the_snapshot_omits_jobs_that_only_wait_for_their_needs(history: R
     assert build.why == "no machine may run it:\nhome: does not offer gpu\npeer 2: is offline and joined without gpu"
     assert {machine.why for machine in build.machines} == {"is offline and joined without gpu", "does not offer gpu"}
     assert test.why == "waiting for build (queued)"
+
+
+async def test_a_label_that_is_a_peer_id_is_shown_as_its_machines_name(history: RunHistory) -> None:
+    run = history.run(submit(spec("build", labels=[key(2).peer_id.lower(), "gpu"])))
+    overview = history.overview()
+    [job] = (await overview.get_snapshot()).waiting
+    assert job.why == "no machine offers the labels peer 2, gpu"
+    assert "home: does not offer peer 2, gpu" in overview.explain(run).jobs[0].why
 
 
 async def test_a_cached_row_is_invalidated_by_a_change(history: RunHistory) -> None:

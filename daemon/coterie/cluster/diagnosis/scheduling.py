@@ -1,5 +1,6 @@
 """Determines why no member has claimed a task, from the scheduler's state."""
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
@@ -25,6 +26,7 @@ from coterie_protocols.sync.messages import DISK, FORMATS_VERSION, RUNNING, Memb
 
 NOT_ACCEPTING_JOBS: Final = "is not accepting jobs: run `coterie status` on it"
 UPGRADE_HINT: Final = "upgrade with `coterie peer upgrade HOST...`"
+_PEER_LABEL: Final = re.compile(r"\b12D3KooW\w+", re.IGNORECASE)
 
 
 def find_rejections(spec: TaskSpec, replica: ReplicaQueries, run: Run) -> tuple[ObstacleView, ...]:
@@ -113,7 +115,18 @@ def explain_placement(claim: ClaimRecord, replica: ReplicaQueries) -> str:
     if preferred and claim.op.attempt == 1:
         summary += f", with {name_of(preferred)} moved to the front because it ran the job for the same tree"
     reasons = (" ".join((name_of(peer), *reason.split())) for peer, reason in placement.passed_over)
-    return "\n".join((*images, summary, *reasons))
+    return "\n".join((*images, summary, *(_name_machines(reason, replica) for reason in reasons)))
+
+
+def _name_machines(text: str, replica: ReplicaQueries) -> str:
+    """Replace the labels that are peer IDs, as from `--on NAME`, by the names of their machines."""
+
+    def rename(label: re.Match[str]) -> str:
+        members = replica.members
+        peers = (peer for peer in (*members, *members.former) if peer.lower() == label[0].lower())
+        return next(map(members.get_name, peers), label[0])
+
+    return _PEER_LABEL.sub(rename, text)
 
 
 def _explain_unavailable(replica: ReplicaQueries, peer: PeerId, free: int) -> str:
@@ -164,7 +177,8 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     ]
     if missing_labels:
         has_status = peer == replica.me or replica.members.get_status(peer).version is not None
-        reason = f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"
+        labels = _name_machines(", ".join(missing_labels), replica)
+        reason = f"{'does not offer' if has_status else 'is offline and joined without'} {labels}"
         if CONTAINERS_LABEL in missing_labels and (gap := _explain_container_gap(run)):
             return f"{reason}, and {gap}"
         machine, request = capacity.get_machine(peer), capacity.get_request(peer, missing_labels)
@@ -245,7 +259,7 @@ def _explain_job_wait(view: TaskView, replica: ReplicaQueries, run: Run, *, is_r
             if any(find_image_rejection(replica, peer, view.spec) for peer in offering):
                 return f"no machine has its image ready: see `coterie explain {run.id}`"
             return f"no machine may run it: see `coterie explain {run.id}`"
-        reason = f"no machine offers the labels {', '.join(view.spec.requested_labels)}"
+        reason = f"no machine offers the labels {_name_machines(', '.join(view.spec.requested_labels), replica)}"
         gap = _explain_container_gap(run) if CONTAINERS_LABEL in view.spec.requested_labels else ""
         return f"{reason}, and {gap}" if gap else reason
     restricted = _describe_restricted(view.spec, replica, run)
