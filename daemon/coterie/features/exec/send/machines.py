@@ -44,15 +44,22 @@ def select_machines(members: "Sequence[MemberDocument]", options: Options, *, ne
 
 
 def _resolve_labels(members: "Sequence[MemberDocument]", texts: Iterable[str]) -> list[str]:
-    """Replace a machine's name by its peer ID, unless a permanent machine has it as a label. Raise UserError."""
-    offered = {label.lower() for member in members if not member.get("is_temporary") for label in member["labels"]}
+    """Replace a machine's name by its peer ID, unless some machine has it as a label. Raise UserError."""
     labels: list[str] = []
     for word in (word.strip().lower() for text in texts for word in text.split(",")):
-        named = [member["peer"] for member in members if member["name"].lower() == word and word not in offered]
+        offering = [member for member in members if word in map(str.lower, member["labels"])]
+        named = [member["peer"] for member in members if _keeps_name(member, word, offering)]
         if len(named) > 1:
             raise UserError(f"several machines have the name {word}", f"use a peer ID: {', '.join(named)}")
         labels += named or [word]
     return labels
+
+
+def _keeps_name(member: "MemberDocument", word: str, offering: "Sequence[MemberDocument]") -> bool:
+    """A temporary machine chooses its own labels, and must not get the runs for a permanent one that way."""
+    if member["name"].lower() != word:
+        return False
+    return not offering or (_are_temporary(offering) and not member.get("is_temporary"))
 
 
 def _select_with_git(machines: "Sequence[MemberDocument]") -> "list[MemberDocument]":
