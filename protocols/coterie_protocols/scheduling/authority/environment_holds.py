@@ -51,7 +51,8 @@ def explain_hold(run: Run, task: str, get_notes: GetNotes) -> str:
 
 
 def format_release_command(environment: str, repository: str) -> str:
-    return shlex.join(("coterie", "environment", "set", environment, "--repository", repository, "--shared"))
+    command = shlex.join(("coterie", "environment", "set", environment, "--repository", repository, "--shared"))
+    return f"{command} --branch BRANCH"
 
 
 def reserve_held_tasks(

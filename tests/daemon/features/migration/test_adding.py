@@ -63,7 +63,7 @@ async def test_deployments_wait_while_the_rules_are_unreadable(world: World, sta
     assert "their jobs wait" in await add(world)
     run = (await push(world))["deploy.yml"]
     name = world.harness.service.list_repositories()[0].repository
-    assert f"coterie environment set production --repository {name} --shared" in explain(world, run)
+    assert f"coterie environment set production --repository {name} --shared --branch BRANCH" in explain(world, run)
     assert FORMATS_LABEL in run.specs["deploy"].labels
     await world.service.sharing.set_environment(EnvironmentView("staging", name, ("main",), (), ()))
     assert explain(world, run)
