@@ -98,7 +98,7 @@ def submit_plan(
     if len(document) > INLINE_WORKFLOW_BYTES_MAX:
         payload["workflow"] = sender.store.put_json(document)
     sender.store.close()
-    git = {"kind": plan.kind}
+    git: dict[str, str] = {"kind": plan.kind}
     if STATE_ACTION in plan.text:  # asking Git would delay every map
         git["project"] = identify_project(prepared.tree).encode()
     request: Document = {
