@@ -42,6 +42,8 @@ class PackResult:
     bytes: int
     skipped: tuple[str, ...]
     attributes: Mapping[str, Attributes]
+    end: int
+    """The offset after the last entry."""
 
 
 def pack_for_run(
@@ -185,7 +187,8 @@ def _pack(
                 skipped.append(f"{name}: {error.strerror}")
             except FileNotFoundError:
                 total -= sizes.pop(name)
-    return PackResult(frozenset(attributes), total, tuple(skipped), attributes)
+        end = tar.offset
+    return PackResult(frozenset(attributes), total, tuple(skipped), attributes, end)
 
 
 def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: str) -> None:

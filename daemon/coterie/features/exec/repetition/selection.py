@@ -192,7 +192,9 @@ class Repetition:
         return target.list_branches() if target and target.prefix else set()
 
     def _list_undone_edits(self, result: Result) -> list[str]:
-        edits = self._record.edits.get((result.key, result.run), {})
+        edits = self._record.edits.get((result.key, result.run))
+        if not edits:
+            return []
         root = self._submission.root
         return [
             name for name, edit in edits.items() if edit.old != edit.new and hash_path(f"{root}/{name}") == edit.old

@@ -17,7 +17,6 @@ from coterie.features.exec.send.lists.submission import build_plan, build_workfl
 from coterie.features.exec.send.lists.subset import Subset
 from coterie.features.exec.send.source_archive import pack_source
 from coterie.features.exec.send.submission import Submission
-from coterie.features.exec.send.tree import append_to_source
 from coterie.lists.pilots import Fleet
 from coterie.lists.plan import Item, Plan
 from coterie.lists.private_hosts import has_private_host
@@ -131,7 +130,7 @@ class ListSubmission(Submission):
         in_tree = pack_source(self._command, self._uploads)
         if in_tree and (recipe := self.subset.recipe) is not None:
             unwatched = b"".join(os.fsencode(name) + b"\0" for name in sorted(in_tree.difference(recipe.named)))
-            append_to_source(self._uploads.source, [(INPUTS_FILE, unwatched)])
+            self._uploads.append_to_source([(INPUTS_FILE, unwatched)])
         return in_tree
 
     def _pack_items(self, packer: InputPacker | None, in_tree: Collection[str]) -> Iterable[Item]:

@@ -28,7 +28,6 @@ from coterie.features.exec.changes.job_repository import (
 from coterie.features.exec.changes.target import ChangeTarget, run_local_git
 from coterie.features.exec.invocation import BASE_ARTIFACT
 from coterie.features.exec.send.history import locate_git_file, pack_head, pack_history
-from coterie.features.exec.send.tree import append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.formats.humanize import format_binary_size
 from coterie.source.git.git_command import query_git
@@ -85,7 +84,7 @@ def send_repository(
         local_only=sorted({*local_only, *tree.followed}) if branch_files else [],
     )
     files: dict[str, bytes | Path] = {FACTS_FILE: json.dumps(facts._asdict()).encode(), PACK_FILE: pack}
-    append_to_source(uploads.source, [(f"{REPOSITORY_DIR}/{name}", content) for name, content in files.items()])
+    uploads.append_to_source([(f"{REPOSITORY_DIR}/{name}", content) for name, content in files.items()])
     if uploads.source.stat().st_size > uploads.blob_bytes_max:
         raise UserError(
             f"the source tree and the history of HEAD exceed {format_binary_size(uploads.blob_bytes_max)}",

@@ -5,7 +5,6 @@ from pathlib import Path
 from coterie.features.exec.invocation import REQUIREMENTS_FILE
 from coterie.features.exec.send.checked_command import CheckedCommand
 from coterie.features.exec.send.missing_files import refuse_missing_files
-from coterie.features.exec.send.tree import append_to_source
 from coterie.features.exec.send.uploads import Uploads
 from coterie.source.attributes import ATTRIBUTES_ARTIFACT, ATTRIBUTES_FILE
 from coterie.source.directories import pack_attributes
@@ -25,7 +24,7 @@ def pack_source(command: CheckedCommand, uploads: Uploads) -> set[str]:
     pack_attributes(files.tree, uploads.archive)
     uploads.attach(uploads.archive, artifact=ATTRIBUTES_ARTIFACT, member=ATTRIBUTES_FILE)
     if command.requirements is not None:
-        append_to_source(uploads.source, [(REQUIREMENTS_FILE, "\n".join(command.requirements).encode())])
+        uploads.append_to_source([(REQUIREMENTS_FILE, "\n".join(command.requirements).encode())])
     if files.has_repository:
         from coterie.features.exec.send.repository import send_repository  # slow to import
 

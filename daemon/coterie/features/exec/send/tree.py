@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from functools import cached_property
 from pathlib import Path
+from typing import IO
 
 from coterie.cli.render.output import print_message
 from coterie.features.exec.local.delivery_log import read_deliveries
@@ -58,6 +59,8 @@ class LocalTree(Selection):
         if record is not None:
             self.omitted += {os.path.relpath(path, root) for path in (record, record.resolve())} - self.requested
         self.own_outputs = identify_outputs(record, failed)
+        self.packed_end = 0
+        """The offset after the files that `pack_source` has written."""
         self._included_files: Collection[str] = ()
         self._selections: dict[tuple[frozenset[str], frozenset[str]], set[str]] = {}
 
@@ -126,6 +129,7 @@ class LocalTree(Selection):
             raise self._explain_size(selected, bytes_max) from None
         if tar.stat().st_size > bytes_max:
             raise self._explain_size(selected, bytes_max)
+        self.packed_end = result.end
         for skipped in result.skipped:
             print_message(f"excluded from the source tree: {skipped}")
         if CREDENTIALS_REASON in self.withheld.values():
@@ -184,8 +188,15 @@ def _is_record(path: Path) -> bool:
         return has_header(file)
 
 
-def append_to_source(tar: Path, files: Iterable[tuple[str, bytes | Path]]) -> None:
-    with tarfile.open(tar, "a", format=tarfile.PAX_FORMAT) as archive:
+def append_to_source(tar: Path, files: Iterable[tuple[str, bytes | Path]], start: int = 0) -> None:
+    """The end is found by reading each entry from the offset `start` on, which is slow for a large tree."""
+    with tar.open("r+b") as out:
+        out.seek(start)
+        _append(out, files)
+
+
+def _append(out: IO[bytes], files: Iterable[tuple[str, bytes | Path]]) -> None:
+    with tarfile.open(fileobj=out, mode="a", format=tarfile.PAX_FORMAT) as archive:
         for name, content in files:
             entry = tarfile.TarInfo(name)
             with content.open("rb") if isinstance(content, Path) else io.BytesIO(content) as file:

@@ -1,5 +1,6 @@
 """The files that a submission has sent, and the temporary ones from which it sends them."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
@@ -43,10 +44,13 @@ class Uploads:
         else:
             self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]
 
+    def append_to_source(self, files: Iterable[tuple[str, bytes | Path]]) -> None:
+        append_to_source(self.source, files, self.tree.packed_end)
+
     def attach(self, path: Path, *, artifact: str, member: str) -> None:
         """Send a file as an artifact. A schedule has none, so the file becomes a member of its source tree."""
         if self.is_scheduled:
-            append_to_source(self.source, [(member, path)])
+            self.append_to_source([(member, path)])
         else:
             self.add_artifact(artifact, path)
 
