@@ -27,13 +27,13 @@ class Recipe:
     settings: Mapping[str, str]
     """A digest of each part of the command, by the words with which a message names that part."""
     files: Mapping[str, str]
-    """The digest of each file of the source tree that can count, apart from inputs that the command does not name."""
+    """The digest of each file of the source tree that can count, apart from the inputs."""
     delivered: Collection[str] = ()
     """Those of the `files` that are results of other commands."""
     own: Collection[str] = ()
     """The files that never count."""
     named: Collection[str] = ()
-    """Those of the `files` that the command names."""
+    """The files that the command names. They count for results whose tries were not observed with this command."""
     is_numbered: bool = False
     """Whether the command uses `{#}`."""
     source: str = ""

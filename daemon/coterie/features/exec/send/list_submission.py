@@ -128,9 +128,9 @@ class ListSubmission(Submission):
 
     def _pack_source(self) -> set[str]:
         in_tree = pack_source(self._command, self._uploads)
-        if in_tree and (recipe := self.subset.recipe) is not None:
-            unwatched = b"".join(os.fsencode(name) + b"\0" for name in sorted(in_tree.difference(recipe.named)))
-            self._uploads.append_to_source([(INPUTS_FILE, unwatched)])
+        if in_tree and self._done is not None:
+            names = b"".join(os.fsencode(name) + b"\0" for name in sorted(in_tree))
+            self._uploads.append_to_source([(INPUTS_FILE, names)])
         return in_tree
 
     def _pack_items(self, packer: InputPacker | None, in_tree: Collection[str]) -> Iterable[Item]:

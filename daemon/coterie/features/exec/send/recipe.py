@@ -50,16 +50,13 @@ def build_recipe(
     own = {os.path.relpath(form, tree.root) for path in paths for form in (path, path.resolve())}
     own = {name for name in own if name in tree.sources or name in sources} | tree.own_files
     words = {mention.text for mention in list_mentions(options.arguments)}
-    named = {os.path.relpath(word, tree.root) for word in words if os.path.isfile(word)} - own
-    # A file that all items share can be among the inputs, as in `--each-file '*.py' -- python3 check.py`.
-    named = {name for name in named if name in sources or name in inputs}
-    names = sources.difference(inputs, own) | named
+    names = sources.difference(inputs, own)
     return Recipe(
         settings,
         FileDigests(names, lambda name: tree.substitutes.get(name) or f"{tree.root}/{name}"),
         delivered=names.intersection(_list_delivered(tree)),
         own=own,
-        named=named,
+        named={os.path.relpath(word, tree.root) for word in words if os.path.isfile(word)},
         is_numbered=is_numbered,
         source=_name_source(options.each_chunk, done),
         inputs=inputs,
