@@ -41,8 +41,8 @@ class ServedStore(BlobStore):
 class Team:
     """No machine can run the jobs, so the runs stay unfinished and cause no further events."""
 
-    def __init__(self, directory: Path, *members: Member) -> None:
-        self.swarm = Swarm(SwarmSettings(seed=0, acquainted=True), members)
+    def __init__(self, directory: Path, *members: Member, faults=()) -> None:
+        self.swarm = Swarm(SwarmSettings(seed=0, acquainted=True), members, faults)
         self.services: dict[str, RunBlobs] = {}
         self._result = directory / "result"
         self._result.write_bytes(RESULT)

@@ -18,7 +18,15 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.diagnosis.internals import ClockLogView, RankingView
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.retention.views import DiskView, FreedView, GoneView, KeptRunView, PartView, WorkflowSizeView
+from coterie.cluster.retention.views import (
+    DiskView,
+    FreedRunView,
+    FreedView,
+    GoneView,
+    KeptRunView,
+    PartView,
+    WorkflowSizeView,
+)
 from coterie.cluster.runs.steps import strip_summaries
 from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.cluster.shared_blobs import SharedBlobs
@@ -246,6 +254,10 @@ class FakeDaemon:
             self.run_views[view.run] = replace(view, status="cancelled", ended_at=T1)
             self.change_feed.notify(view.run)
         return self.run_views[view.run]
+
+    async def free_run(self, prefix: str) -> FreedRunView:
+        await trio.lowlevel.checkpoint()
+        return FreedRunView((self.run(prefix).run,))
 
     async def set_pinned(self, prefix: str, keep: bool) -> KeptRunView:
         await trio.lowlevel.checkpoint()

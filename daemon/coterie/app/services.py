@@ -248,6 +248,7 @@ def build_services(
     restartable: list[BackgroundTask] = [
         blob_fetcher.run,
         collector.run,
+        collector.follow_freed_runs,
         repairer.run,
         _build_spare_preparer(components, collector).run,
         job_api.run,

@@ -27,7 +27,8 @@ from coterie.cluster.members.lagging_members import describe_pruning_blocker
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.retention.feature_stores import FeatureStore
-from coterie.cluster.retention.views import KeptRunView
+from coterie.cluster.retention.freed_runs import free_run
+from coterie.cluster.retention.views import FreedRunView, KeptRunView
 from coterie.cluster.runs.approvals import EnvironmentService, decide_approvals, find_runs_awaiting_approval
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.copies import wait_for_copy
@@ -371,6 +372,12 @@ class DaemonService:
         self._require_submitter()
         await self.peer.node.write_notes(PINNED_RUNS_TOPIC, {run.id: "kept" if keep else ""})
         return KeptRunView(run.id, keep)
+
+    async def free_run(self, prefix: str) -> FreedRunView:
+        """Make all members delete the files of a finished run. May raise UserError."""
+        run = self._find_run(prefix)
+        self._require_submitter()
+        return FreedRunView(tuple(await free_run(self.peer.node, run)))
 
     async def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunView:
         """Approve or reject the jobs that are waiting for this peer's approval. May raise UserError."""

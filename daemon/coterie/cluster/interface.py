@@ -9,7 +9,7 @@ from coterie.cluster.diagnosis.internals import ClockLogView, RankingView
 from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.views import FormerMemberView, InviteView, MemberView, SharedInvitationView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.retention.views import KeptRunView
+from coterie.cluster.retention.views import FreedRunView, KeptRunView
 from coterie.cluster.secrets.views import EnvironmentView, ValueView
 from coterie.cluster.status_views import ClockView, IsolationView, StatusView, VerifyView
 from coterie.cluster.views import ArtifactView, CopiesView, JobStepsView, MapView, RunView
@@ -150,6 +150,10 @@ class Daemon(RunViews, Protocol):
 
     async def cancel(self, prefix: str, reason: str) -> RunView:
         """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""
+        ...
+
+    async def free_run(self, prefix: str) -> FreedRunView:
+        """Make all members delete the files of a finished run. May raise UserError."""
         ...
 
     async def set_pinned(self, prefix: str, keep: bool) -> KeptRunView:

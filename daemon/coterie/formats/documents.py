@@ -437,6 +437,11 @@ class KeptRunDocument(TypedDict):
     schema: Literal["coterie.kept-run/1"]
 
 
+class FreedRunDocument(TypedDict):
+    runs: list[str]
+    schema: Literal["coterie.freed-run/1"]
+
+
 class InviteDocument(TypedDict):
     token: str
     roles: list[str]

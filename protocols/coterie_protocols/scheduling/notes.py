@@ -49,6 +49,8 @@ PAUSES_TOPIC: Final = "paused jobs"
 """The topic under which each member lists the jobs that are paused on it, keyed by `SLOT/PEER`."""
 DELIVERED_TOPIC: Final = "delivered runs"
 """The topic that releases the runs which are kept until their delivery. It has the time of each one's end, by id."""
+FREED_TOPIC: Final = "freed runs"
+"""The topic whose keys are the ids of the runs whose files are to be deleted."""
 ALL_RUNS: Final = "*"
 LINK_REVOKED: Final = "revoked"
 
@@ -119,12 +121,13 @@ class NoteIndex:
                     break
         self._replaced = {name: entries for name, entries in self._replaced.items() if entries}
 
-    def forget_deliveries(self, horizon: Horizon, runs: Container[str]) -> None:
+    def forget_releases(self, horizon: Horizon, runs: Container[str]) -> None:
         """Forget the notes that have released pruned runs, or each run would leave an event behind forever."""
-        notes = self._notes.get(DELIVERED_TOPIC, {})
-        for run in [run for run in notes if run not in runs and run not in horizon.retained_runs]:
-            if all(horizon.covers(header) for _, _, header in notes[run].values()):
-                del notes[run]
+        for topic in (DELIVERED_TOPIC, FREED_TOPIC):
+            notes = self._notes.get(topic, {})
+            for run in [run for run in notes if run not in runs and run not in horizon.retained_runs]:
+                if all(horizon.covers(header) for _, _, header in notes[run].values()):
+                    del notes[run]
         self.clear_cache()
 
     def list_authors(self, topic: str, key: str) -> tuple[PeerId, ...]:

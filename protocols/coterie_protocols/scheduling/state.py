@@ -282,7 +282,7 @@ class State:
         for run in retained:
             run.reapply(self._clock)
         self._notes.prune(horizon, self.authority)
-        self._notes.forget_deliveries(horizon, self._runs.keys() | self._archived.keys())
+        self._notes.forget_releases(horizon, self._runs.keys() | self._archived.keys())
         self._checkpoints.drop_obsolete()
         self._registrations.clear_cache()
         self._authority = None  # a new authority object invalidates cached run listings

@@ -59,6 +59,7 @@ async def test_every_operation_rejects_an_unknown_run(subject: Subject) -> None:
         lambda: daemon.fetch_steps(UNKNOWN_RUN, False),
         lambda: daemon.cancel(UNKNOWN_RUN, ""),
         lambda: daemon.set_pinned(UNKNOWN_RUN, True),
+        lambda: daemon.free_run(UNKNOWN_RUN),
         lambda: daemon.rerun(UNKNOWN_RUN, RerunRequest()),
         lambda: daemon.approve(UNKNOWN_RUN, None, False, ""),
         lambda: overview.get_row(UNKNOWN_RUN),

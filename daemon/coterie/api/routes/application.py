@@ -52,7 +52,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.job_view_cache import JobViewCache
 from coterie.cluster.members.views import InviteView, MembersView
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.retention.views import KeepBody, KeptRunView
+from coterie.cluster.retention.views import FreedRunView, KeepBody, KeptRunView
 from coterie_protocols.clock.ops import SERVER_LABEL, TEMPORARY_LABEL
 from coterie_protocols.privileges import format_privilege_labels
 
@@ -245,6 +245,11 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
     async def keep(run: str, body: KeepBody) -> KeptRunView:
         """Pin or unpin a run. All machines retain the data of a pinned run indefinitely."""
         return await daemon.set_pinned(run, body.keep)
+
+    @routes.post("/v1/workflows/{run}/free")
+    async def free_run(run: str) -> FreedRunView:
+        """Make all machines delete the files of a finished run and of its other attempts."""
+        return await daemon.free_run(run)
 
     @routes.post("/v1/invites", status=201)
     async def invite(body: bodies.InviteBody) -> InviteView:

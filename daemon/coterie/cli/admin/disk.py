@@ -15,8 +15,10 @@ from coterie.cli.options import config_option, daemon_options, data_dir_option, 
 from coterie.cli.render.formatting import format_count, shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.runs.targets import find_target, is_execution
 from coterie.client.calls.client import Client, DaemonNotRunning
-from coterie.formats.documents import DiskDocument, FreedDocument, WorkflowSizeDocument
+from coterie.client.calls.connection import quote_segment
+from coterie.formats.documents import DiskDocument, FreedDocument, FreedRunDocument, WorkflowSizeDocument
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.quantities import parse_size_bytes
 from coterie.system.disk import RESERVED_BYTES_MAX, format_no_space_hint, is_disk_full
@@ -130,8 +132,15 @@ def _has_data(settings: "Settings") -> bool:
 @config_option
 @click.argument("size", type=Size(), required=False)
 @click.option("--dry-run", is_flag=True, help="Show what would be deleted without deleting it.")
+@click.option("--run", metavar="RUN", help="Delete the files of this finished run instead, on all machines.")
 def free(
-    socket: Path | None, as_json: bool, data_dir: Path | None, config: Path | None, size: int | None, dry_run: bool
+    socket: Path | None,
+    as_json: bool,
+    data_dir: Path | None,
+    config: Path | None,
+    size: int | None,
+    dry_run: bool,
+    run: str | None,
 ) -> None:
     """Delete expired files now, and more until SIZE is free.
 
@@ -143,7 +152,13 @@ def free(
     parent = click.get_current_context().parent
     if parent is not None:  # the options may also precede `free`
         data_dir, config = data_dir or parent.params["data_dir"], config or parent.params["config"]
-    client, request = get_client(socket), {"bytes": size or 0, "try_only": dry_run}
+    client = get_client(socket)
+    if run is not None:
+        if size is not None or dry_run or data_dir or config:
+            raise UserError("--run needs the daemon, and cannot be combined with SIZE or --dry-run", "omit the others")
+        _free_run(client, run, as_json)
+        return
+    request = {"bytes": size or 0, "try_only": dry_run}
     result: FreedDocument | Settings = _ask_daemon(
         client, lambda: client.post("/v1/disk/free", request, timeout_s=DISK_TIMEOUT_S), data_dir, config
     )
@@ -163,6 +178,18 @@ def free(
         _print_next_step(result.data_dir)
     elif _is_short_of(document, size):
         print_message(f"if you need more space: {format_no_space_hint(None)}")
+
+
+def _free_run(client: Client, name: str, as_json: bool) -> None:
+    target = find_target(client, name)
+    if is_execution(target):
+        raise UserError(f"{name} is an execution of this machine", "the setting engine_keep_days limits those")
+    document: FreedRunDocument = client.post(f"/v1/workflows/{quote_segment(target['run'])}/free", {})
+    if as_json:
+        print_json(document)
+    else:
+        runs = ", ".join(map(shorten_run_id, document["runs"]))
+        print_message(f"the machines are deleting the files of {runs}; one that is offline does so when it returns")
 
 
 def _is_short_of(document: FreedDocument, size: int | None) -> bool:

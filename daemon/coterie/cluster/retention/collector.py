@@ -1,7 +1,7 @@
 """Enforces the retention limits: compresses idle blobs, and evicts expired and excess blobs."""
 
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, Protocol
@@ -21,6 +21,7 @@ from coterie.cluster.retention.eviction import (
     select_by_size_and_age,
     select_least_recently_used,
 )
+from coterie.cluster.retention.freed_runs import FREED_REASON, FreedBlobs
 from coterie.cluster.retention.inventory import BlobListing, Inventory
 from coterie.formats.humanize import format_binary_size
 from coterie.node.ports.blobs import BlobRemoval, StoredBlob
@@ -30,6 +31,7 @@ from coterie.system.error_boundaries import contain_errors
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.notes import FREED_TOPIC, NoteValue
 
 INTERVAL_S: Final = 300.0
 """The interval between collections while runs are changing, and the delay before the first collection.
@@ -105,6 +107,25 @@ class BlobCollector:
     """
     clock: ClockJumpDetector = field(default_factory=ClockJumpDetector)
     _lock: trio.Lock = field(default_factory=trio.Lock)
+    _freed: FreedBlobs = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._freed = FreedBlobs(self.inventory)
+
+    async def follow_freed_runs(self) -> None:
+        """Delete the files of freed runs until cancelled. A collection removes any that were in use at that time."""
+        handled: Mapping[str, NoteValue] = {}
+        with self.changes.watch() as changes:
+            while True:
+                if (notes := self.inventory.replica.coterie.get_notes(FREED_TOPIC)) != handled:
+                    handled = notes
+                    await self._log_errors(self._remove_duplicate_logs)
+                    await self._log_errors(self._remove_freed)
+                await anext(changes)
+
+    async def _remove_freed(self) -> None:
+        async with self._lock:
+            await self._evict(Eviction(await self._freed.find(), FREED_REASON))
 
     async def run(self) -> None:
         """Collect periodically until cancelled. Disk errors are logged, and the next collection retries."""
@@ -135,6 +156,7 @@ class BlobCollector:
     async def collect(self) -> None:
         """Run one collection. May raise UserError."""
         await self._remove_duplicate_logs()
+        await self._remove_freed()
         listing = await self._remove_expired()
         cold = [blob for blob in listing.idle if blob.used_ms < self.wall_ms() - GRACE_PERIOD_MS]
         compressed = await trio.to_thread.run_sync(self._compress, [blob for blob in cold if blob.is_file])

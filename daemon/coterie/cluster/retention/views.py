@@ -96,3 +96,11 @@ class KeptRunView:
     run: str
     kept: bool
     schema: Literal["coterie.kept-run/1"] = "coterie.kept-run/1"
+
+
+@dataclass(frozen=True, slots=True)
+class FreedRunView:
+    """The attempts of a run whose files the machines now delete."""
+
+    runs: tuple[str, ...]
+    schema: Literal["coterie.freed-run/1"] = "coterie.freed-run/1"

@@ -10,6 +10,7 @@ from coterie.features.state.store import StateStore
 from coterie.node.interface import Node
 from coterie.system.disk import write_file_durably
 from coterie_protocols.replica.history.pruning import PINNED_RUNS_TOPIC
+from coterie_protocols.scheduling.notes import FREED_TOPIC
 from coterie_protocols.scheduling.runs.run_numbers import get_first_run
 
 EVICTED_FILE: Final = "evicted-until"
@@ -35,7 +36,8 @@ class StateRetention:
         run = self._node.runs.get(save.slot.run)
         if run is None:
             return save.time_ms < self._node.log.horizon_ms
-        return has_succeeded(self._node, run, save.slot.task)
+        is_freed = run.id in self._node.coterie.get_notes(FREED_TOPIC) and run.id in self._node.runs.find_freed()
+        return is_freed or has_succeeded(self._node, run, save.slot.task)
 
     def _get_ended_ms(self, save: Save) -> float:
         """Return when a save began to age, or infinity if its run is unfinished, pinned or undelivered."""

@@ -28,7 +28,7 @@ from coterie_protocols.scheduling.claims.workers import is_for_workers
 from coterie_protocols.scheduling.finality.proposals import iterate_newer_grants
 from coterie_protocols.scheduling.lists.jobs import is_spare
 from coterie_protocols.scheduling.named_state.access import Access, derive_access
-from coterie_protocols.scheduling.runs import reruns
+from coterie_protocols.scheduling.runs import freed, reruns
 from coterie_protocols.scheduling.runs.run import Run, RunStatus, Upload
 from coterie_protocols.scheduling.runs.run_access import may_read_run
 from coterie_protocols.scheduling.runs.run_numbers import compute_next_number, find_runs, list_attempts
@@ -171,6 +171,13 @@ class RunQueries:
     def find_kept(self) -> set[RunId]:
         """Return the runs that never expire, because they are pinned or await their delivery."""
         return find_kept_runs(self._state)
+
+    def find_freed(self) -> set[RunId]:
+        """Return the runs whose files are to be deleted now."""
+        return freed.find_freed(self._state, self.find_kept)
+
+    def may_free(self, member: PeerId, run: Run) -> bool:
+        return freed.may_free(member, run, self._state)
 
     def awaits_delivery(self, run: Run) -> bool:
         """Return whether a run is kept until somebody has its results, and nobody has yet."""
