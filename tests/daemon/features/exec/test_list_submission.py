@@ -8,6 +8,7 @@ from random import Random
 import pytest
 from zstandard import ZstdDecompressor
 
+from coterie.features.exec.send.lists import inputs
 from coterie.features.exec.send.lists.inputs import InputPacker
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, name_list, name_pack
 from coterie_protocols.errors import UserError
@@ -67,7 +68,7 @@ def test_input_files_travel_compressed_in_packs_that_fit_a_blob() -> None:
         frame = b"".join(packs[name_pack(pack)][offset : offset + size] for pack, offset, size in item.file.pieces)
         received[item.text] = ZstdDecompressor().decompressobj().decompress(frame)
     assert received == contents
-    assert len(packs) == 3
+    assert len(packs) == 6, "b fills three, and shares none with its neighbors"
     assert max(map(len, packs.values())) <= BLOB_BYTES_MAX
 
 
@@ -92,3 +93,32 @@ def test_an_input_that_changes_while_it_is_sent_is_refused(monkeypatch, options,
 def test_no_job_is_for_machines_of_0_7(command_line) -> None:
     jobs = Submitted(list(command_line), [("0.8", "self"), ("0.7", "alive")]).jobs
     assert all(FORMATS_LABEL in job["runs-on"] for job in jobs.values())
+
+
+def pack_inputs() -> set[bytes]:
+    submitted = Submitted(["--each-file", "in/*", "true"])
+    return {blob for name, blob in submitted.artifacts.items() if name.startswith("inputs-")}
+
+
+def write_inputs(sizes: dict[str, int]) -> None:
+    Path("in").mkdir(exist_ok=True)
+    for name, size in sizes.items():
+        Path("in", name).write_bytes(Random(name).randbytes(size))
+
+
+def test_a_new_file_changes_one_pack_and_a_large_one_keeps_its_own(monkeypatch) -> None:
+    monkeypatch.setattr(inputs, "PACK_BYTES_USUAL", 8192)
+    write_inputs({f"b{number:03}": 1000 for number in range(200)} | {"b100-large": 20_000})
+    before = pack_inputs()
+    assert 10 < len(before) < 60
+    write_inputs({"a": 1000})
+    assert len(pack_inputs() - before) == 1
+    os.rename("in/b100-large", "in/renamed")
+    large = Path("in/renamed").read_bytes()
+    assert sum(large in pack for pack in before & pack_inputs()) == 1
+
+
+def test_the_last_packs_grow_if_there_would_be_too_many(monkeypatch) -> None:
+    monkeypatch.setattr(inputs, "PACK_BYTES_USUAL", 1024)
+    write_inputs({f"{number:03}": 2048 if number % 2 else 10 for number in range(400)})
+    assert len(pack_inputs()) == inputs.PACKS_MAX

@@ -3,13 +3,16 @@
 A large file is cut into pieces, and a pilot fetches what it needs. Each file is one Zstandard frame, because
 compressing a byte takes less CPU time than sending it. A pack is a zip file with one uncompressed member, so that a
 piece is a range of its blob.
+
+A machine never fetches a pack that it has, so packs must repeat in later runs. A large file has its own, whatever its
+name. Any other pack ends where the hash of a file's name says so, and a new file thus changes only one.
 """
 
+import hashlib
 import os
 import stat
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import ExitStack
-from math import ceil
 from typing import IO, Final
 from zipfile import ZipFile
 
@@ -25,8 +28,8 @@ from coterie_protocols.errors import UserError
 
 PACKS_MAX: Final = 290
 """A run can start with 300 artifacts."""
-PACK_BYTES_MIN: Final = 4 * 1024**2
-"""A pack ends with the file that makes it this large, so that machines seldom need the same one."""
+PACK_BYTES_USUAL: Final = 4 * 1024**2
+"""The mean size of a pack, and the smallest of a large file. Machines seldom need the same one."""
 PACK_BYTES_MAX: Final = 64 * 1024**2
 """Both sizes grow if there would be too many packs otherwise."""
 _ZIP_OVERHEAD_BYTES: Final = 1024
@@ -59,8 +62,10 @@ class InputPacker:
                 "divide them among several runs, use a volume, or increase blob_bytes_max on every machine",
             )
         self._uploads = uploads
-        self._bytes_min = min(capacity, max(PACK_BYTES_MIN, ceil(total / PACKS_MAX)))
-        self._bytes_max = min(capacity, max(PACK_BYTES_MAX, 2 * self._bytes_min))
+        needed = 1 << (total // PACKS_MAX).bit_length()  # a power of two seldom changes as the list grows
+        self._bytes_usual = min(capacity, max(PACK_BYTES_USUAL, needed))
+        self._bytes_max = min(capacity, max(PACK_BYTES_MAX, 2 * self._bytes_usual))
+        self._remaining = total
         self._compressor = ZstdCompressor(level=1)
         self._open = ExitStack()
         self._member: IO[bytes] | None = None
@@ -78,7 +83,8 @@ class InputPacker:
                 item = self._uploads.tree.to_item(name)
                 with open(files.locate(name), "rb", buffering=0) as file:
                     status = os.fstat(file.fileno())
-                    pieces = None if name in in_tree else self._add(position, read_range(file, 0, status.st_size))
+                    content = read_range(file, 0, status.st_size)
+                    pieces = None if name in in_tree else self._add(position, item, status.st_size, content)
                     _require_unchanged(item, status, os.fstat(file.fileno()))
                 yield Item(item, InputFile(stat.S_IMODE(status.st_mode), status.st_mtime_ns, pieces))
             self._end_pack()
@@ -87,11 +93,26 @@ class InputPacker:
         """`selected` has the number and the name of each chunk that is to be sent."""
         with self._open, chunks.path.open("rb") as file:
             for position, (number, item) in enumerate(selected):
-                yield Item(item, InputFile(0, 0, self._add(position, chunks.iter_content(file, number))))
+                pieces = self._add(position, item, chunks.measure(number), chunks.iter_content(file, number))
+                yield Item(item, InputFile(0, 0, pieces))
             _require_unchanged(str(chunks.source), chunks.status, os.fstat(file.fileno()))
             self._end_pack()
 
-    def _add(self, position: int, content: Iterable[bytes]) -> tuple[Piece, ...]:
+    def _add(self, position: int, name: str, size: int, content: Iterable[bytes]) -> tuple[Piece, ...]:
+        is_large = size >= self._bytes_usual
+        if is_large:
+            self._end_pack_if_rest_fits()
+        pieces = self._write(position, content)
+        self._remaining -= size + _FRAME_OVERHEAD_BYTES
+        if is_large or _draw(name, self._bytes_usual) < pieces[-1].size:
+            self._end_pack_if_rest_fits()
+        return pieces
+
+    def _end_pack_if_rest_fits(self) -> None:
+        if self._remaining <= (PACKS_MAX - self._count - 1) * self._bytes_max:
+            self._end_pack()
+
+    def _write(self, position: int, content: Iterable[bytes]) -> tuple[Piece, ...]:
         pieces: list[Piece] = []
         offset = self._size
         for chunk in self._compress(content):
@@ -106,8 +127,6 @@ class InputPacker:
                 self._size += written
                 remaining = remaining[written:]
         pieces.append(self._describe_piece(offset))
-        if self._size >= self._bytes_min:
-            self._end_pack()
         return tuple(pieces)
 
     def _compress(self, content: Iterable[bytes]) -> Iterator[bytes]:
@@ -135,6 +154,11 @@ class InputPacker:
         self._member = None
         self._size = 0
         self._count += 1
+
+
+def _draw(name: str, limit: int) -> int:
+    """Return a number below the limit that depends only on the name."""
+    return int.from_bytes(hashlib.sha256(os.fsencode(name)).digest()) % limit
 
 
 def _require_unchanged(name: str, before: os.stat_result, after: os.stat_result) -> None:
