@@ -528,6 +528,18 @@ def test_results_in_a_record_of_the_last_release_are_current(user) -> None:
     assert "2 results are stale" in user.run(*command, code=2)[1]
 
 
+def test_an_edit_of_the_last_release_is_not_applied_again(user) -> None:
+    digest = subprocess.check_output(["sha256sum", user.tree / "in/a"], text=True).split()[0]
+    key = compute_file_key("in/a", "in/a", digest).hex()
+    (user.tree / "old.done").write_bytes(HEADER + encode_line(done=key, item="in/a"))
+    user.write("in/a", "1x")
+    command = ("--each-file", "in/*", "--done", "old.done", "--apply", "sh", "-c", 'printf x >>"$0"')
+    assert "1 result is stale, because release 0.7.0" in user.run(*command, code=2)[1]
+    user.run(*KEEP, *command)
+    user.run(*command)
+    assert read_files(user, "in") == {"a": "1x", "b": "2x"}
+
+
 def test_registering_a_schedule_again_makes_the_same_check(user) -> None:
     user.write("show.sh", '. ./rules; echo "$1$FACTOR"')
     command = ("--each", "list", "--done", "list.done", "--cron", "0 3 1 1 *", "--name", "checked", "sh", "show.sh")

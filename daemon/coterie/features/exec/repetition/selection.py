@@ -57,9 +57,10 @@ class Repetition:
         self._done.append(adopt_results(self._record, self._today))
         self._take_interrupted()
         self._read_keys()
+        unknown_edits = self._review_unrecorded_edits()
         review = Review(self._record, self._keys, self._submission.plan_whole_list(), self._today, self._explain_loss)
         lost = self._list_lost_output()
-        self._check([*review.stale.values(), *(self._explain_loss(result) for result in lost)])
+        self._check([*review.stale.values(), *unknown_edits, *(self._explain_loss(result) for result in lost)])
         self._done.append(b"".join(self._record.put(result._replace(printed=False)) for result in lost))
         if self._options.stale == "keep":
             self._done.append(review.keep(self._trim))
@@ -86,6 +87,18 @@ class Repetition:
             self._review_former_chunks()
         if (spool := self._done.output.spool) is not None:
             spool.numbers = {key[:SLOT_BYTES]: number for number, key in enumerate(self._keys, 1)}
+
+    def _review_unrecorded_edits(self) -> list[str]:
+        """Return a reason for each result of 0.7.0 whose input has changed, perhaps only by that result's edit."""
+        if not self._options.apply:
+            return []
+        pairs = ((key, self._record.results.get(key[:SLOT_BYTES])) for key in self._keys)
+        edited = [
+            result._replace(key=key) for key, result in pairs if result and not result.recipe and result.key != key
+        ]
+        if self._options.stale == "keep":
+            self._done.append(b"".join(map(self._record.put, edited)))
+        return ["release 0.7.0 has not recorded whether their inputs have their edits"] * len(edited)
 
     def _review_former_chunks(self) -> None:
         chunks = self._submission.items
