@@ -107,19 +107,20 @@ class Receipt:
         query = "SELECT 1 FROM results WHERE series = ? AND id = ? AND has_files"
         return self._database.execute(query, self._identify(row)).fetchone() is not None
 
-    def add(self, row: Row | None, files: Sequence[Path], *, has_files: bool) -> None:
-        """Note a result that has been printed. It `has_files` unless some are still to be written or applied."""
-        self._database.execute("REPLACE INTO results VALUES (?, ?, ?)", (*self._identify(row), has_files))
-        if row is not None and has_files:
+    def add(self, row: Row | None, files: Sequence[Path], *, has_files: bool, awaits_change: bool = False) -> None:
+        """Note a result that has been printed. It `has_files` unless some are still to be written."""
+        is_delivered = has_files and not awaits_change
+        self._database.execute("REPLACE INTO results VALUES (?, ?, ?)", (*self._identify(row), is_delivered))
+        if row is not None and is_delivered:
             writers = [(self._run, os.fsencode(path), os.fsencode(row.item)) for path in files]
             self._database.executemany("REPLACE INTO files VALUES (?, ?, ?)", writers)
         self._written.update(files)
 
-    def find_writer(self, path: Path) -> str:
-        """Return the item of this run that has written a file. The rest of an interrupted delivery must keep it."""
-        query = "SELECT item FROM files WHERE run = ? AND path = ?"
-        found = self._database.execute(query, (self._run, os.fsencode(path))).fetchone()
-        return os.fsdecode(found[0]) if found else ""
+    def claim_file(self, row: Row, path: Path, *, force: bool) -> str:
+        """The rest of an interrupted delivery must keep the files of the run's other items."""
+        query = "SELECT item FROM files WHERE run = ? AND path = ? AND item != ?"
+        found = self._database.execute(query, (self._run, os.fsencode(path), os.fsencode(row.item))).fetchone()
+        return os.fsdecode(found[0]) if found and not force else ""
 
     def commit(self, stdout: StandardOutput, *, is_complete: bool = False) -> None:
         if not stdout.make_durable():

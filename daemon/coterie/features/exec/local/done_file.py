@@ -74,13 +74,11 @@ class DoneFile:
         self._lines.append(lines)
         self._written.update(written)
 
-    def commit(self, stdout: StandardOutput) -> bool:
-        """Return False if the lines are dropped, because their output may not have arrived."""
+    def commit(self, stdout: StandardOutput) -> None:
+        """The lines are dropped if their output may not have arrived."""
         lines = b"".join(self._lines)
         self._lines.clear()
-        is_durable = not lines or stdout.make_durable()
-        if lines and is_durable:
+        if lines and stdout.make_durable():
             sync_files(self._written)
             self.append(lines + self.output.mark(stdout))
         self._written.clear()
-        return is_durable

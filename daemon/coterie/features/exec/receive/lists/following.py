@@ -4,7 +4,6 @@ import json
 import signal
 from collections.abc import Container, Generator, Iterator
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
-from functools import partial
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, Final, Self
@@ -59,7 +58,6 @@ class ListDelivery:
         destination = options.destination if options.writes_files else None
         self._files = LocalFiles(destination, options.force, self._changes, explain_keeping=self._explain_keeping)
         self._failed_files = FailedFiles(destination, self._files) if destination and destination.outputs else None
-        self._done = options.done
         self._receipt = options.receipt
         self._spool = options.done.output.spool if options.done else None
         self._row = Row(0, "", 0, "", 0, 0)
@@ -82,10 +80,10 @@ class ListDelivery:
         self._added = self._stack.enter_context(TemporaryFile(dir=self._delivery.scratch))
         """A line for each delivered item that has added others: the position of the first, and their texts."""
         self._list = RunList(self._source, self._reader, self._delivery.scratch)
-        done = self._done
-        self._recorder = Recorder(done, self._options.first_run, self._list, self._reader) if done else None
-        if self._recorder is not None and self._changes.target is not None:
-            self._changes.note_edits = partial(self._recorder.note_edits, self._changes.target.root)
+        self._recorder = None
+        if (done := self._options.done) is not None:
+            self._recorder = Recorder(done, self._options.first_run, self._list, self._reader, self._changes)
+        self._trackers = [tracker for tracker in (self._recorder, self._receipt) if tracker is not None]
         if self._failed_files is not None:
             self._stack.enter_context(closing(self._failed_files))
         return self
@@ -148,10 +146,8 @@ class ListDelivery:
         self._stdout.flush()
         if self._failed_files is not None:
             self._failed_files.save()
-        if self._done is not None:
-            self._done.commit(self._stdout)
-        if self._receipt is not None:
-            self._receipt.commit(self._stdout)
+        for tracker in self._trackers:
+            tracker.commit(self._stdout)
 
     def _is_skipped(self, row: Row) -> bool:
         is_recorded = self._recorder is not None and self._recorder.has_result(row)
@@ -168,7 +164,7 @@ class ListDelivery:
         failure_count = self._files.notes.failure_count
         names = self._write_files(record)
         self._changes.add_result(_describe_result(row))
-        if self._recorder is None and self._receipt is None:
+        if not self._trackers:
             self._print(record, names)
             return
         files = [] if row.error else [Path(self._options.destination.directory, name) for name in names]
@@ -178,11 +174,8 @@ class ListDelivery:
         if has_files or self._receipt is not None:  # otherwise it stays due, and would be printed twice
             self._print(record, names)
         self._stdout.flush()  # a kill must not find a part of the item in the buffer
-        has_change = self._changes.has_change(row.number)
-        if self._receipt is not None:
-            self._receipt.add(row, files, has_files=has_files and not has_change)
-        if self._recorder is not None and has_files:
-            self._recorder.add(row, files, awaits_change=has_change)
+        for tracker in self._trackers:
+            tracker.add(row, files, has_files=has_files, awaits_change=self._changes.has_change(row.number))
 
     def _write_files(self, record: Record) -> list[str]:
         """The files of a group cannot be told apart, so they all go to the output directories."""
@@ -200,7 +193,7 @@ class ListDelivery:
     def _print(self, record: Record, names: list[str]) -> None:
         row = record.row
         if self._spool is None:
-            if not any(log is not None and log.has_printed(row) for log in (self._recorder, self._receipt)):
+            if not any(tracker.has_printed(row) for tracker in self._trackers):
                 self._printer.print(record, names)
         elif self._options.as_json or row.is_final or not row.error:  # any other failure keeps the earlier output
             self._printer.print(record, names)
@@ -210,16 +203,16 @@ class ListDelivery:
         row = self._row
         if not force and self._is_failed_group(row):
             return "an item of its group has failed"
-        writer = self._recorder.claim_file(row, path, force=force) if self._recorder is not None else ""
-        if not writer and not force and self._receipt is not None and self._receipt.find_writer(path) != row.item:
-            writer = self._receipt.find_writer(path)
-        return writer and f"it is the result of {writer}"
+        for tracker in self._trackers:
+            if writer := tracker.claim_file(row, path, force=force):
+                return f"it is the result of {writer}"
+        return ""
 
     def _deliver_changes(self) -> bool:
         has_all = deliver_changes(self._changes, self._delivery)
-        if self._done is not None and self._recorder is not None:
-            self._recorder.add_changed(self._changes)
-            self._done.commit(self._stdout)
+        if self._recorder is not None:
+            self._recorder.add_changed()
+            self._recorder.commit(self._stdout)
         return has_all
 
     @contextmanager
@@ -260,9 +253,8 @@ class ListDelivery:
         if self._receipt is not None:
             has_all_results = not self._reader.header.get("may_lack_results")
             self._receipt.commit(self._stdout, is_complete=has_all_files and has_all_results)
-        done = self._done
-        if done is not None and done.record.attended_run == self._options.first_run and self._stdout.make_durable():
-            done.note_attended("")
+        if self._recorder is not None:
+            self._recorder.close_run(self._stdout)
         if self._failed_files is not None and self._failed_files.example:
             print_message(
                 f"the files of failed items are kept apart, such as {escape_name(self._failed_files.example)}"
@@ -284,7 +276,7 @@ class ListDelivery:
 
     def report_files(self, run: "RunDocument") -> bool:
         self._files.close()
-        return report_files(self._files.notes, run, is_repeatable=self._done is not None)
+        return report_files(self._files.notes, run, is_repeatable=self._recorder is not None)
 
     def _list_unsuccessful(self, *, is_complete: bool) -> None:
         """Write the file of `--failed`, and the JSON records of the items that have no result."""
@@ -297,22 +289,16 @@ class ListDelivery:
             if options.failed_file is not None and (not has_result or self._failures.has(position)):
                 unsuccessful.append(item.text)
             if not has_result and options.as_json:
-                self._printer.print_unfinished(position + item.shift + 1, item.text)
-                if self._spool is not None:
-                    self._spool.end_item(
-                        Row(
-                            position,
-                            item.text,
-                            0,
-                            "",
-                            0,
-                            0,
-                            shift=item.shift,
-                            key=item.key or compute_key(item.text).hex(),
-                        )
-                    )
+                self._print_unfinished(position, item)
         if options.failed_file is not None:
             options.failed_file.write_bytes(encode_list(unsuccessful))
+
+    def _print_unfinished(self, position: int, item: Item) -> None:
+        key = item.key or compute_key(item.text).hex()
+        row = Row(position, item.text, 0, "", 0, 0, shift=item.shift, key=key)
+        self._printer.print_unfinished(row.number, row.item)
+        if self._spool is not None:
+            self._spool.end_item(row)
 
     def _iter_items(self) -> Iterator[tuple[int, Item]]:
         artifacts = {artifact["name"] for artifact in self._client.artifacts(self._run)["artifacts"]}

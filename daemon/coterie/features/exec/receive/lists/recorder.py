@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 from coterie.features.exec.local.done_file import DoneFile
 from coterie.features.exec.local.edit_history import publish_edits
+from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.features.exec.receive.changes.received import ReceivedChanges
 from coterie.features.exec.receive.lists.run_list import RunList
 from coterie.features.items.done_record import SLOT_BYTES, Edit
@@ -22,7 +23,11 @@ class _Waiting(NamedTuple):
 class Recorder:
     """`run` is the first attempt. The methods raise UserError or OSError, or as a damaged zip does."""
 
-    def __init__(self, done: DoneFile, run: str, run_list: RunList, reader: ListReader) -> None:
+    def __init__(
+        self, done: DoneFile, run: str, run_list: RunList, reader: ListReader, changes: ReceivedChanges
+    ) -> None:
+        self._changes = changes
+        changes.note_edits = self._note_edits
         self._done = done
         self._record = done.record
         self._run = run
@@ -67,7 +72,9 @@ class Recorder:
             for path in self._done.files.list_abandoned(earlier, map(self._done.files.to_name, files)):
                 remove(path)
 
-    def add(self, row: Row, files: Sequence[Path], *, awaits_change: bool) -> None:
+    def add(self, row: Row, files: Sequence[Path], *, has_files: bool, awaits_change: bool) -> None:
+        if not has_files:
+            return
         if not awaits_change:
             self._add_result(row, files)
             return
@@ -84,17 +91,28 @@ class Recorder:
         self._done.add(self._record.add_result(row, self._run, names, recipe, branch), files)
         self._done.files.note_written(bytes.fromhex(row.key), names)
 
-    def note_edits(self, root: str, number: int, edits: Mapping[str, Edit]) -> None:
-        """Call it before they are applied, so that no kill leaves an edited file that looks new."""
-        if number in self._waiting:
+    def _note_edits(self, number: int, edits: Mapping[str, Edit]) -> None:
+        """This precedes them, so that no kill leaves an edited file that looks new."""
+        target = self._changes.target
+        if target is not None and number in self._waiting:
             self._done.append(self._record.add_edits(self._waiting[number].row.key, self._run, edits))
-            publish_edits(root, self._done, edits)
+            publish_edits(target.root, self._done, edits)
 
-    def add_changed(self, changes: ReceivedChanges) -> None:
-        prefix = changes.target.prefix if changes.target else ""
-        branches = changes.target.list_branches() if changes.target and prefix else ()
+    def add_changed(self) -> None:
+        """Call it after the changes have been delivered."""
+        target = self._changes.target
+        prefix = target.prefix if target else ""
+        branches = target.list_branches() if target and prefix else ()
         for number, (row, files) in self._waiting.items():
             branch = f"{prefix}/{number}"
-            if number not in changes.undelivered:
+            if number not in self._changes.undelivered:
                 self._add_result(row, files, branch if branch in branches else "")
         self._waiting.clear()
+
+    def commit(self, stdout: StandardOutput) -> None:
+        self._done.commit(stdout)
+
+    def close_run(self, stdout: StandardOutput) -> None:
+        """Say that the run has nothing more to give."""
+        if self._record.attended_run == self._run and stdout.make_durable():
+            self._done.note_attended("")
