@@ -90,6 +90,8 @@ def simulate(seed: int, old_slots: int, faults=(), workflow=None, unregisters_at
 
     for name, machine in swarm.machines.items():
         machine.build_launcher = partial(build, name)
+        if name in NEW:
+            machine.companions.append(lambda _, name=name: batch_runs[name].replace_refused_runs())
     with patch.object(FakeRunner, "run", run), patch.object(Candidates, "matches", matches):
         swarm.run(scene)
     return outcomes[0]
@@ -106,7 +108,7 @@ def count_successes(outcome: Outcome) -> Counter[float]:
 
 
 @pytest.mark.parametrize("old_slots", [0, 2])
-@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 20))])
+@pytest.mark.parametrize("seed", [0, 1, 10, *mark_nightly([*range(2, 10), *range(11, 20)])])
 def test_each_due_time_succeeds_once(seed: int, old_slots: int) -> None:
     rng = Random(seed)
     faults = [MessageLoss(0.2, 10, END_S)]
@@ -120,8 +122,8 @@ def test_each_due_time_succeeds_once(seed: int, old_slots: int) -> None:
 
 
 def test_a_time_is_lost_without_the_replacement() -> None:
-    async def never(self, run) -> str:
-        return ""
+    async def never(self, run) -> None:
+        pass
 
     with patch.object(BatchRuns, "_replace", never):
         assert set(count_successes(simulate(0, 0))) < set(TIMES_S)

@@ -18,6 +18,7 @@ from coterie_protocols.scheduling.triggers.workflow_starter import SCHEDULE
 from coterie_protocols.stimuli import TaskResult
 
 _PROBLEM: Final = "this run has batches, which only releases before 0.8.0 can run"
+_REPLACED: Final = f"{_PROBLEM}; a converted run takes its place"
 _REPLACEMENT_PREFIX: Final = f"{SCHEDULE}/converted "
 """Keeps the form of a scheduled time, so that the run counts as started by the member that registered it."""
 
@@ -39,8 +40,7 @@ class BatchRuns:
         """Raise DeniedByPolicy to leave the job to a member of 0.7.0, and fail it if none is online."""
         if can_run(self.node, self._list_older_workers(), run.specs[task].labels):
             raise DeniedByPolicy(_PROBLEM)
-        replacement = await self._replace(run)
-        reason = f"{_PROBLEM}; {replacement or self._advise(run)}"
+        reason = _REPLACED if self._can_replace(run) else f"{_PROBLEM}; {self._advise(run)}"
         log.handle_line(f"##[error]{reason}")
         return TaskResult("failure", reason=reason)
 
@@ -48,28 +48,55 @@ class BatchRuns:
         members = self.node.members
         return select_older(self.node, filter(members.is_online, members.find_with_role("work")))
 
-    async def _replace(self, run: Run) -> str:
-        """Start a converted run for a scheduled time that would otherwise be lost, and say which. Return "" if not.
-
-        Nothing may run twice, so no job may have succeeded, and no member of 0.7.0 may be able to take one. All members
-        derive the same trigger key, which therefore gets one run however many jobs are refused.
-        """
-        node, origin = self.node, run.origin
+    def _can_replace(self, run: Run) -> bool:
+        """Nothing may run twice, so no job may have succeeded, and no member of 0.7.0 may be able to take one."""
+        origin = run.origin
         if origin is None or origin.trigger_key is None or origin.event != SCHEDULE or origin.rerun:
-            return ""
-        name, key = origin.trigger_key.workflow, origin.trigger_key.key
-        registration = node.coterie.registrations.get(name)
-        if registration is None or key.startswith(_REPLACEMENT_PREFIX):  # a replacement is not replaced in turn
-            return ""
+            return False
+        if origin.trigger_key.key.startswith(_REPLACEMENT_PREFIX):  # a replacement is not replaced in turn
+            return False
         older = self._list_older_workers()
-        for spec in run.specs.values():
-            if node.runs.get_task(run, spec.id).status == "success" or can_run(node, older, spec.labels):
-                return ""
-        cron, _, time_ms = key.removeprefix(f"{SCHEDULE}/").rpartition("/")
-        new_key = TriggerKey(name, f"{_REPLACEMENT_PREFIX}{cron}/{time_ms}")
-        await self.launch(StartWorkflow(registration.op, registration.header.author, new_key, SCHEDULE, cron))
-        replacement = node.runs.find_by_trigger(new_key)
-        return "" if replacement is None else f"run {replacement.id[:RUN_CHARS_SHOWN]} takes its place"
+        if self._has_success(run) or any(can_run(self.node, older, spec.labels) for spec in run.specs.values()):
+            return False
+        return origin.trigger_key.workflow in self.node.coterie.registrations
+
+    def _has_success(self, run: Run) -> bool:
+        return any(self.node.runs.get_task(run, task).status == "success" for task in run.specs)
+
+    async def replace_refused_runs(self) -> None:
+        """Run until cancelled. The first pass finds the runs that became final while this machine was down."""
+        with self.node.changes.watch() as changes:
+            for run in self.node.runs.all:
+                await self._replace(run)
+            while True:
+                if (changed := await anext(changes)) and (known := self.node.runs.get(changed)):
+                    await self._replace(known)
+
+    async def _replace(self, run: Run) -> None:
+        """Start a converted run for a scheduled time that would otherwise be lost.
+
+        Until the refused run is final, a converted one for the same time can arrive, and take its place by itself.
+        """
+        node = self.node
+        origin = run.origin
+        if origin is None or origin.trigger_key is None or origin.event != SCHEDULE or origin.rerun:
+            return
+        if run.invalidation or origin.submitted_ms < node.log.horizon_ms:  # its replacement may have been pruned
+            return
+        if node.runs.get_status(run) != "failure" or node.finality.get_state(run) != "final":
+            return
+        name = origin.trigger_key.workflow
+        registration = node.coterie.registrations.get(name)
+        if registration is not None and self._find_refuser(run) == node.me and not self._has_success(run):
+            cron, _, time_ms = origin.trigger_key.key.removeprefix(f"{SCHEDULE}/").rpartition("/")
+            new_key = TriggerKey(name, f"{_REPLACEMENT_PREFIX}{cron}/{time_ms}")
+            await self.launch(StartWorkflow(registration.op, registration.header.author, new_key, SCHEDULE, cron))
+
+    def _find_refuser(self, run: Run) -> PeerId | None:
+        """Return the first member that has promised a replacement."""
+        runs = self.node.runs
+        refused = (task for task in run.specs if runs.get_task(run, task).reason == _REPLACED)
+        return next((done.header.author for task in refused if (done := runs.get_result(run, task))), None)
 
     def _advise(self, run: Run) -> str:
         origin = self.node.runs.get_original(run).origin

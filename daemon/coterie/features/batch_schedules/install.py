@@ -11,5 +11,6 @@ def install(host: FeatureHost) -> None:
     extensions.convert_registration = schedules.convert
     extensions.checks.append(schedules.check)
     runs = BatchRuns(host.node, host.launcher.launch)
+    extensions.tasks.append(runs.replace_refused_runs)
     find_other_task = extensions.find_daemon_task
     extensions.find_daemon_task = lambda task: runs.find_task(task) or find_other_task(task)
