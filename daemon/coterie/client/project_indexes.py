@@ -3,6 +3,7 @@
 The caller may have installed from one of them. Without it, a machine would run a public package of the same name.
 """
 
+import os
 import re
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -39,6 +40,18 @@ def find_in_manifests(project: Path, *, is_locked: bool = False) -> Iterator[Pro
         for source in (source for part in parts for source in part.get("source", ()) if isinstance(source, dict)):
             if source.get("priority") != "explicit":
                 yield path, str(source.get("url", ""))
+    if not is_locked and any((project / name).exists() for name in (".pdm-python", "pdm.toml")):
+        yield from _find_in_pdm_settings(project)
+
+
+def _find_in_pdm_settings(project: Path) -> Iterator[ProjectIndex]:
+    """The table `pypi` has the default index, and a table for each other one."""
+    user = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "pdm/config.toml")
+    for path in filter(Path.is_file, (project / "pdm.toml", Path(os.environ.get("PDM_CONFIG_FILE") or user))):
+        indexes = get_table(read_toml(path), "pypi")
+        yield from (
+            (path, str(index.get("url", ""))) for index in (indexes, *indexes.values()) if isinstance(index, dict)
+        )
 
 
 def refuse_unused(named: Iterable[ProjectIndex], used: Iterable[str]) -> None:

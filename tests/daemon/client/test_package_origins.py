@@ -196,6 +196,8 @@ def test_a_list_uses_the_index_of_an_environment_that_is_not_active(pip_team, mo
     ("name", "text", "requirements"),
     [
         ("requirements.txt", "--index-url {}\nteamlib\n", ".venv"),
+        ("pdm.toml", '[pypi]\nurl = "{}"\n', ".venv"),
+        ("pdm.toml", '[pypi.team]\nurl = "{}"\n', ["teamlib"]),
         ("Pipfile", '[[source]]\nurl = "{}"\n', ".venv"),
         ("pyproject.toml", '[[tool.poetry.source]]\nurl = "{}"\n', ".venv"),
         ("pyproject.toml", '[[tool.poetry.source]]\nurl = "{}"\n', ["teamlib"]),
@@ -210,6 +212,15 @@ def test_an_index_that_only_the_project_names_is_not_ignored(pip_team, name: str
     passed = read_requirements(requirements, pip_team.tree, variables=["PIP_INDEX_URL"])
     assert pip_team.install(passed, PIP_INDEX_URL=url) == "private 1.0"
     assert pip_team.read(requirements, PIP_INDEX_URL=url)
+
+
+def test_the_users_index_of_pdm_counts_for_its_projects(pip_team, tmp_path, monkeypatch) -> None:
+    (tmp_path / "pdm-settings.toml").write_text(f'pypi.url = "{pip_team.indexes.url("private")}"')
+    monkeypatch.setenv("PDM_CONFIG_FILE", str(tmp_path / "pdm-settings.toml"))
+    assert pip_team.read(["teamlib"])
+    pip_team.write(".pdm-python", "python")
+    with pytest.raises(UserError, match=r"pdm-settings\.toml names the index"):
+        pip_team.read(["teamlib"])
 
 
 def test_an_environment_of_poetry_takes_the_index_from_its_lock(pip_team) -> None:
