@@ -5,9 +5,6 @@ import re
 import stat
 from typing import Final
 
-from coterie.formats.index_tokens import IndexTokens
-from coterie.formats.package_sources import has_login
-
 KEY_SEARCH_BYTES: Final = 16 * 1024
 """A key can follow a chain of certificates in its file."""
 _DOTENV: Final = re.compile(r"\.(env|envrc|flaskenv)([^a-z].*)?|.+\.env", re.DOTALL)
@@ -57,8 +54,13 @@ def has_credentials(path: str, *, is_known_file: bool = False) -> bool:
             os.close(descriptor)
     except (FileNotFoundError, NotADirectoryError, PermissionError):
         return False
-    if path.endswith(_INSTALLER_SETTINGS):
-        settings = start.decode(errors="replace")
-        if has_login(settings) or IndexTokens([settings]):
-            return True
+    if path.endswith(_INSTALLER_SETTINGS) and _has_index_login(start.decode(errors="replace")):
+        return True
     return bool(_PRIVATE_KEY.search(start) or _OTHER_PRIVATE_KEY.match(start) or _DER_PRIVATE_KEY.match(start))
+
+
+def _has_index_login(settings: str) -> bool:
+    from coterie.formats.index_tokens import IndexTokens  # slow to import, and every checkout imports this module
+    from coterie.formats.package_sources import has_login
+
+    return has_login(settings) or bool(IndexTokens([settings]))

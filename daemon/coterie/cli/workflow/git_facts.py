@@ -41,14 +41,10 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
     Also return the title and base_sha that a pull request for the commit would have. Outside a working tree, only
     `folder` is returned. A repository that has no host is named according to `get_recorded`, which is called only then.
     """
-    queries = dict(_GIT_QUERIES)
     root = os.path.realpath(directory)
-    if not (directory / ".git").exists():
-        queries["folder"] = ("rev-parse", "--show-toplevel")
-    with ThreadPoolExecutor(len(queries)) as pool:  # process startup dominates each query
-        outputs = pool.map(partial(_run_query, directory), queries.values())
-    results = dict(zip(queries, outputs, strict=True))
-    root = results.get("folder") or root
+    top = root if (directory / ".git").exists() else _run_query(directory, ("rev-parse", "--show-toplevel"))
+    results = _run_queries(directory) if top else dict.fromkeys(_GIT_QUERIES, "")
+    root = top or root
     config = dict(line.partition(" ")[::2] for line in results["config"].splitlines())  # the last value of a key wins
     url = config.get("remote.origin.url", "") if os.path.exists(os.path.join(root, ".git")) else ""
     paths = list_repository_names(root, url)
@@ -103,6 +99,12 @@ def _find_default_branch(ref_listing: str) -> tuple[str, str]:
     name = local_ref.removeprefix(_LOCAL)
     _, commit = refs.get(f"{_REMOTE}{name}", refs[local_ref])
     return name, commit
+
+
+def _run_queries(directory: Path) -> dict[str, str]:
+    with ThreadPoolExecutor(len(_GIT_QUERIES)) as pool:  # process startup dominates each query
+        outputs = pool.map(partial(_run_query, directory), _GIT_QUERIES.values())
+    return dict(zip(_GIT_QUERIES, outputs, strict=True))
 
 
 def _run_query(directory: Path, query: tuple[str, ...]) -> str:

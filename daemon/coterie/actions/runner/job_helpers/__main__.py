@@ -4,6 +4,7 @@ The arguments are passed as JSON in the environment variable that REQUEST_VARIAB
 visible to all users. Output before the response goes to the job's log. A UserError becomes `{"failed": …}`.
 """
 
+import gc
 import json
 import os
 import sys
@@ -33,6 +34,7 @@ def main() -> None:
     except KeyboardInterrupt:
         sys.exit(INTERRUPTED)  # the step was cancelled, so a traceback would be noise
     print(RESPONSE_PREFIX + json.dumps(response), flush=True)
+    gc.freeze()  # skips the full collection at interpreter exit
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 Each role imports only what it needs, because a single command waits for this program to start.
 """
 
+import gc
 import os
 import sys
 from pathlib import Path
@@ -85,4 +86,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    code = main()
+    gc.freeze()  # skips the full collection at interpreter exit
+    sys.exit(code)

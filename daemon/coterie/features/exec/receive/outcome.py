@@ -19,6 +19,7 @@ from coterie.features.exec.receive.shown_output import ShownOutput
 from coterie.formats.command_outputs import ADVICE_OUTPUT, EXIT_CODE_OUTPUT, FAULT_OUTPUT, WARNINGS_OUTPUT
 from coterie.formats.humanize import format_count, format_names
 from coterie.formats.map_progress import TEXT_CHARS_MAX
+from coterie.source.attributes import ATTRIBUTES_ARTIFACT
 from coterie_protocols.names import RUN_CHARS_SHOWN
 
 if TYPE_CHECKING:
@@ -89,6 +90,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         print_message(f"for its results without any input: {format_output(run['run'])}")
         return 1
     artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
+    artifacts.discard(ATTRIBUTES_ARTIFACT)  # every run starts with it
     failures: list[Failure] = []
     names: list[str] = []
     has_all_files = True

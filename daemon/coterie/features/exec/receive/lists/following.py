@@ -17,7 +17,6 @@ from coterie.features.exec.invocation import LEFT_FILES, STEP
 from coterie.features.exec.receive.changes.received import ItemResult, ReceivedChanges
 from coterie.features.exec.receive.delivery import Delivery
 from coterie.features.exec.receive.lists.failed_files import FailedFiles
-from coterie.features.exec.receive.lists.recorder import Recorder
 from coterie.features.exec.receive.lists.report import FailureReport, encode_list
 from coterie.features.exec.receive.lists.run_list import RunList
 from coterie.features.exec.receive.lists.writer import ResultPrinter, write_files
@@ -30,7 +29,6 @@ from coterie.features.exec.receive.watching import (
     wait_until_released,
     wait_until_stopped,
 )
-from coterie.features.items.done_record import compute_key
 from coterie.formats.file_archive import escape_name
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, name_list, name_rest
 from coterie.lists.reading import ListReader, OutputReader
@@ -82,6 +80,8 @@ class ListDelivery:
         self._list = RunList(self._source, self._reader, self._delivery.scratch)
         self._recorder = None
         if (done := self._options.done) is not None:
+            from coterie.features.exec.receive.lists.recorder import Recorder  # slow to import
+
             self._recorder = Recorder(done, self._options.first_run, self._list, self._reader, self._changes)
         self._trackers = [tracker for tracker in (self._recorder, self._receipt) if tracker is not None]
         if self._failed_files is not None:
@@ -294,6 +294,8 @@ class ListDelivery:
             options.failed_file.write_bytes(encode_list(unsuccessful))
 
     def _print_unfinished(self, position: int, item: Item) -> None:
+        from coterie.features.items.done_record import compute_key  # slow to import
+
         key = item.key or compute_key(item.text).hex()
         row = Row(position, item.text, 0, "", 0, 0, shift=item.shift, key=key)
         self._printer.print_unfinished(row.number, row.item)
