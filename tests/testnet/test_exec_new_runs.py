@@ -2,11 +2,12 @@
 
 import json
 import signal
+import subprocess
 
 import pytest
 
 from support.exec_user import WAIT_S_MAX, User, find_run
-from support.real_daemon import ThreeDaemonCluster, until
+from support.real_daemon import ThreeDaemonCluster, make_isolated_env, until
 
 pytestmark = [pytest.mark.daemons, pytest.mark.slow, pytest.mark.needs_sandbox]
 
@@ -88,6 +89,22 @@ def test_a_kill_loses_nothing_and_repeats_only_a_part(user) -> None:
     second = user.read("killed", "--new")[0].splitlines(keepends=True)
     assert {int(line.split()[0]) for line in (*first, *second) if line.endswith(b"end\n")} == set(range(300))
     assert len(second) < 300
+
+
+@pytest.mark.parametrize("arguments", [("--each", "list", "seq", "{}"), ("seq", "50000")], ids=["list", "command"])
+def test_a_file_that_was_cut_is_continued(user, tmp_path, arguments) -> None:
+    user.write("list", "30000\n20000\n")
+    name = f"cut-{len(arguments)}"
+    expected, _ = user.run("--name", name, *arguments)
+    command = [user.python, "-m", "coterie.cli", "--socket", user.daemon.socket, "output", name, "--new"]
+    env = make_isolated_env(user.home)
+    (tmp_path / "log").write_bytes(b"\n" * 5_000_000)
+    with (tmp_path / "log").open("ab") as log:
+        limited = ["prlimit", "--fsize=5200001", *command]
+        assert subprocess.run(limited, cwd=user.tree, env=env, stdout=log, check=False).returncode
+        assert (tmp_path / "log").stat().st_size == 5_200_001
+        subprocess.run(command, cwd=user.tree, env=env, stdout=log, check=True)
+    assert (tmp_path / "log").read_bytes().lstrip() == expected
 
 
 def test_results_are_kept_until_they_are_delivered_or_their_record_is_removed(cluster, user) -> None:

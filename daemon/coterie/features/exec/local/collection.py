@@ -1,6 +1,7 @@
 """Remembers what `coterie output NAME --new` has delivered in a directory.
 
-Nothing is recorded before it is on the disk, so a kill can repeat the results since the last commit, but loses none.
+Nothing is recorded before it is on the disk, so a kill loses no result. A pipe then gets those since the last commit
+again, whereas a file is continued.
 """
 
 import fcntl
@@ -14,6 +15,7 @@ from typing import Final
 
 from coterie.features.exec.local.delivery_log import explain_log_errors
 from coterie.features.exec.local.durability import sync_files
+from coterie.features.exec.local.output_log import OutputLog, read_output
 from coterie.features.exec.local.records import locate_record
 from coterie.features.exec.local.standard_output import StandardOutput
 from coterie.lists.records import Row
@@ -25,9 +27,11 @@ CREATE TABLE IF NOT EXISTS runs (run TEXT PRIMARY KEY, series TEXT, ended_ms INT
 CREATE TABLE IF NOT EXISTS results (series TEXT, id BLOB, has_files, PRIMARY KEY (series, id)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS files (run TEXT, path BLOB, item BLOB, PRIMARY KEY (run, path)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS progress (id INTEGER PRIMARY KEY, checked_ms INTEGER);
+CREATE TABLE IF NOT EXISTS logs (run TEXT PRIMARY KEY, inode TEXT, size INTEGER);
 """
 """`runs` are those that are not offered again. `results` have been printed, and belong to a series, because a retry
-contains the results of the run that it continues. `files` are those of the runs that were delivered in part."""
+contains the results of the run that it continues. `files` are those of the runs that were delivered in part, and
+`logs` says where their recorded output ends in the file behind standard output."""
 
 
 class Collection:
@@ -59,6 +63,7 @@ class Collection:
         with self._database:
             self._database.execute("REPLACE INTO runs VALUES (?, ?, ?)", (run, series, ended_ms))
             self._database.execute("DELETE FROM files WHERE run = ?", (run,))
+            self._database.execute("DELETE FROM logs WHERE run = ?", (run,))
 
     def get_checked_ms(self) -> int:
         """Return when a call last found no finished run left to deliver, or 0."""
@@ -90,8 +95,22 @@ class Receipt:
         self._run = run
         self._series = series
         self._written: set[Path] = set()
+        self._log: OutputLog | None = None
         self.is_complete = False
         """Whether all of the run's output and files have arrived, even if the run itself has failed."""
+
+    def continue_log(self, stdout: StandardOutput) -> OutputLog | None:
+        """Return where to print, if standard output is a file."""
+        status = stdout.stat_file()
+        if status is None:
+            return None
+        query = "SELECT size FROM logs WHERE run = ? AND inode = ?"
+        (start,) = self._database.execute(query, (self._run, str(status.st_ino))).fetchone() or (status.st_size,)
+        if not read_output(start, start + 1):
+            start = status.st_size
+        self._log = OutputLog(stdout, start, status.st_size, begin=lambda: None)
+        self.commit(stdout)
+        return self._log
 
     def _identify(self, row: Row | None) -> tuple[str, bytes]:
         result = (
@@ -128,5 +147,8 @@ class Receipt:
             return
         sync_files(self._written)
         self._written.clear()
+        if self._log is not None and (status := stdout.stat_file()) is not None:
+            end = (self._run, str(status.st_ino), self._log.note_recorded(status.st_size))
+            self._database.execute("REPLACE INTO logs VALUES (?, ?, ?)", end)
         self._database.commit()
         self.is_complete = is_complete

@@ -107,7 +107,8 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
                 merge = MergeOptions(options.destination, options.first_run, options.force, run["status"] != "success")
             delivery = Delivery(client, run["run"], artifacts, files, shown.stdout, scratch, merge)
             has_printed = options.receipt is not None and options.receipt.has_printed(None)
-            failures = _deliver(delivery, _discard if has_printed else shown.write)
+            log = options.receipt and options.receipt.continue_log(shown.stdout)
+            failures = _deliver(delivery, _discard if has_printed else (log or shown).write)
             names = delivery.unpacked
             has_all_files = report_files(files.notes, run)
             changes.add_result(_describe_result(run))

@@ -63,7 +63,11 @@ class ListDelivery:
         self._wanted: Container[int] | None = None
         self._delivery = Delivery(client, run, set(), self._files, self._stdout, scratch)
         self._outputs = OutputReader(self._source, scratch)
-        log = options.done.output.log if options.done else None
+        log = None
+        if options.done is not None:
+            log = options.done.output.log
+        elif self._receipt is not None:
+            log = self._receipt.continue_log(self._stdout)
         self._printer = ResultPrinter(self._outputs, self._spool or log or self._stdout, run, as_json=options.as_json)
         self._display = Display(client, options.shown)
         self._failures = FailureReport(run, options.format_retry(run))
