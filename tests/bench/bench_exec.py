@@ -17,12 +17,13 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Final
+from typing import Final, TypeVar
 
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
@@ -33,6 +34,8 @@ from bench.installations import ROOT, SOURCE_DIRS, Installation, install_version
 from bench.rsync_over_ssh import DROP_FIRST_BYTE, can_run_rsync_over_ssh, serve_round_trips
 from coterie.actions.runner.spare_preparer import IDLE_S
 from support.real_daemon import make_isolated_env
+
+T = TypeVar("T")
 
 RELEASE: Final = "0.7.0"
 CURRENT: Final = "this version"
@@ -93,13 +96,31 @@ class Bench:
     def repeat(self, measure_once: Callable[[], float]) -> float:
         return median(measure_once() for _ in range(self.rounds))
 
-    def start_releases(self) -> Iterator[tuple[str, Machines]]:
-        for release, installation in self.installations.items():
-            with start_machines(installation, self.tree) as machines:
-                yield release, machines
+    @contextmanager
+    def start_releases(self) -> Iterator[dict[str, Machines]]:
+        with ExitStack() as stack:
+            yield {
+                release: stack.enter_context(start_machines(installation, self.tree))
+                for release, installation in self.installations.items()
+            }
+
+    def take_turns(self, releases: Mapping[str, Machines], measure_once: Callable[[Machines], T]) -> dict[str, list[T]]:
+        """The speed of a virtual machine drifts by more than the releases differ, so each round measures all."""
+        results: dict[str, list[T]] = {release: [] for release in releases}
+        for _ in range(self.rounds):
+            for release, machines in releases.items():
+                results[release].append(measure_once(machines))
+                machines.settle()
+        return results
+
+    def alternate(
+        self, releases: Mapping[str, Machines], measure_once: Callable[[Machines], float]
+    ) -> dict[str, float]:
+        return {release: median(values) for release, values in self.take_turns(releases, measure_once).items()}
 
     def measure_releases(self, measure_once: Callable[[Machines], float]) -> dict[str, float]:
-        return {release: self.repeat(partial(measure_once, machines)) for release, machines in self.start_releases()}
+        with self.start_releases() as releases:
+            return self.alternate(releases, measure_once)
 
     def measure_peer(self, program: str, measure_once: Callable[[], float]) -> float | None:
         """Return None if the program is not installed."""
@@ -109,7 +130,7 @@ class Bench:
         """Return the time of `exec -- true` in an empty directory."""
         small = replace(machines, tree=self.tree.with_name("small"))
         small.tree.mkdir(exist_ok=True)
-        return self.repeat(lambda: small.exec("--", "true").wall_s)
+        return small.exec("--", "true").wall_s
 
     def run(self, *command: str) -> Cost:
         return run_command(self.tree, "taskset", "-c", list_two_cores(), *command)
@@ -155,9 +176,10 @@ def compare(
 def compare_with_true(
     bench: Bench, what: str, measure_once: Callable[[Machines], float], goal: float
 ) -> Iterator[Figure]:
-    for release, machines in bench.start_releases():
-        true_s = bench.measure_true(machines)
-        yield from compare(what, {release: bench.repeat(partial(measure_once, machines))}, "exec -- true", true_s, goal)
+    with bench.start_releases() as releases:
+        true_s = bench.alternate(releases, bench.measure_true)
+        for release, time_s in bench.alternate(releases, measure_once).items():
+            yield from compare(what, {release: time_s}, "exec -- true", true_s[release], goal)
 
 
 def measure_short(bench: Bench) -> Iterator[Figure]:
@@ -226,15 +248,16 @@ def measure_tree(bench: Bench) -> Iterator[Figure]:
     """A machine extracts a spare copy of the tree once it is idle, so a pause before the second run matters."""
     count = _write_repository(bench)
     arguments = ("--each", bench.write_list(range(bench.count(100))), "echo")
-    for release, machines in bench.start_releases():
-        true_s = bench.measure_true(machines)
-        machines.exec(*arguments)
+    with bench.start_releases() as releases:
+        true_s = bench.alternate(releases, bench.measure_true)
         for when, pause_s in (("at once", 0.0), ("after a pause", IDLE_S + 1)):
-            time_s = bench.repeat(partial(_exec_after, pause_s, machines, arguments))
-            yield from compare(f"{count:,} unchanged files, {when}", {release: time_s}, "exec -- true", true_s, 4)
+            what = f"{count:,} unchanged files, {when}"
+            for release, time_s in bench.alternate(releases, partial(_exec_again, pause_s, arguments)).items():
+                yield from compare(what, {release: time_s}, "exec -- true", true_s[release], 4)
 
 
-def _exec_after(pause_s: float, machines: Machines, arguments: Iterable[str]) -> float:
+def _exec_again(pause_s: float, arguments: Iterable[str], machines: Machines) -> float:
+    machines.exec(*arguments)
     time.sleep(pause_s)
     return machines.exec(*arguments).wall_s
 
@@ -287,11 +310,10 @@ def measure_uv(bench: Bench) -> Iterator[Figure]:
     (bench.tree / "parse.py").write_text(UV_SCRIPT)
     items = bench.write_list(range(count))
     command = ("uv", "run", "--quiet", "--python", sys.executable, "parse.py")
-    times_s = {}
-    for release, machines in bench.start_releases():
-        run = partial(machines.exec, "--each", items, *command)
-        run()
-        times_s[release] = median(run().cpu_s for _ in range(bench.rounds))
+    with bench.start_releases() as releases:
+        for machines in releases.values():
+            machines.exec("--each", items, *command)
+        times_s = bench.alternate(releases, lambda machines: machines.exec("--each", items, *command).cpu_s)
     bench.run(*command, "0")
     peer_s = bench.measure_peer("parallel", lambda: bench.run("parallel", "-j2", "-k", "-a", items, *command).cpu_s)
     yield from compare(f"{count} items with uv run: CPU", times_s, "GNU parallel", peer_s, 1.3)

@@ -14,7 +14,7 @@ import resource
 import shutil
 import sys
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, suppress
 from functools import cache, partial
 from pathlib import Path
@@ -95,7 +95,6 @@ def write_delivery_log(tree: Path, items: Sequence[str]) -> None:
 def write_record(machines: Machines, items: Sequence[str]) -> None:
     """A real run of one item begins the record, so that it has all that a release keeps about the command."""
     tree, record = machines.tree, machines.tree / RECORD
-    record.unlink(missing_ok=True)
     inputs = (tree / "in").rename(tree.with_name("in"))
     write_input(tree, items[0])
     machines.exec(*ARGUMENTS)
@@ -107,6 +106,12 @@ def write_record(machines: Machines, items: Sequence[str]) -> None:
             key = compute_file_key(item, item, digest_content(item))
             own = {"done": key.hex(), "item": item, "files": [name_result(item)], "listed": number}
             file.write(encode_line(**{name: own.get(name, value) for name, value in first.items()}))
+    record.rename(locate_own_record(machines))
+
+
+def locate_own_record(machines: Machines) -> Path:
+    """The releases take turns in one tree, so each keeps its record elsewhere between its rounds."""
+    return machines.installation.home / RECORD
 
 
 def read_cpu_s(daemons: Sequence[int]) -> float:
@@ -136,8 +141,7 @@ def measure_new_file(tree: Path, command: Sequence[str | Path], daemons: Sequenc
     return Cost(wall_s, cpu_s)
 
 
-def repeat(rounds: int, measure_once: Callable[[], Cost]) -> Cost:
-    costs = [measure_once() for _ in range(rounds)]
+def summarize(costs: Sequence[Cost]) -> Cost:
     return Cost(median(cost.wall_s for cost in costs), median(cost.cpu_s for cost in costs))
 
 
@@ -158,7 +162,10 @@ def measure_snakemake(count: int) -> Cost | None:
 def measure_exec(machines: Machines) -> Cost:
     machines.settle()
     daemons = [daemon.pid for daemon in machines.daemons]
-    return measure_new_file(machines.tree, (*machines.exec_command, *ARGUMENTS), daemons)
+    record = locate_own_record(machines).rename(machines.tree / RECORD)
+    cost = measure_new_file(machines.tree, (*machines.exec_command, *ARGUMENTS), daemons)
+    record.rename(locate_own_record(machines))
+    return cost
 
 
 def compare_costs(what: str, cost: Cost, peer: str, peer_cost: Cost | None, goal: float) -> Iterator[Figure]:
@@ -170,10 +177,10 @@ def measure_layout(layout: str, bench: Bench) -> Iterator[Figure]:
     items = write_finished_files(bench.tree, bench.count(FILES))
     bench.run("sh", "-ec", LAYOUTS[layout])
     write_delivery_log(bench.tree, items)
-    costs: dict[str, Cost] = {}
-    for release, machines in bench.start_releases():
-        write_record(machines, items)
-        costs[release] = repeat(bench.rounds, partial(measure_exec, machines))
+    with bench.start_releases() as releases:
+        for machines in releases.values():
+            write_record(machines, items)
+        costs = {release: summarize(rounds) for release, rounds in bench.take_turns(releases, measure_exec).items()}
     what = f"1 new file after {len(items):,}, {layout}"
     yield from compare_costs(what, costs[CURRENT], RELEASE, costs.get(RELEASE), 1)
     yield from compare_costs(what, costs[CURRENT], "Snakemake", measure_snakemake(len(items)), 0.5)
