@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from coterie.source.project import identify_project
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.cli_runner import Cli
 from support.fake_daemon import OTHER, PEER, RUN, RUN_2, FakeDaemon, make_job_view, make_run_view
@@ -239,6 +240,7 @@ def test_submit_includes_git_metadata(cli: Cli, fake_daemon: FakeDaemon, workflo
         server_url="https://example.org",
         actor="Ada",
         title="first",
+        project=identify_project(workflow.parent).encode(),
     )
 
 

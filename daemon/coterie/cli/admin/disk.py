@@ -11,7 +11,14 @@ import click
 from coterie.cli.cluster.clock import format_history
 from coterie.cli.cluster.hand_over import format_files
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import config_option, daemon_options, data_dir_option, format_location_options, get_client
+from coterie.cli.options import (
+    config_option,
+    daemon_options,
+    data_dir_option,
+    format_location_options,
+    get_client,
+    single_option,
+)
 from coterie.cli.render.formatting import format_count, shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import sanitize_document
@@ -132,7 +139,7 @@ def _has_data(settings: "Settings") -> bool:
 @config_option
 @click.argument("size", type=Size(), required=False)
 @click.option("--dry-run", is_flag=True, help="Show what would be deleted without deleting it.")
-@click.option("--run", metavar="RUN", help="Delete the files of this finished run instead, on all machines.")
+@single_option("--run", metavar="RUN", help="Delete the files of this finished run instead, on all machines.")
 def free(
     socket: Path | None,
     as_json: bool,
