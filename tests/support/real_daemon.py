@@ -64,7 +64,7 @@ class ProcessResult:
 
 def make_isolated_env(home: Path) -> dict[str, str]:
     """Return an environment for test processes that is isolated from the user's own daemon, proxy and make."""
-    removed = ("COTERIE_", "XDG_", "HTTPS_PROXY", "https_proxy", "MAKEFLAGS", "MAKELEVEL", "MFLAGS")
+    removed = ("COTERIE_", "XDG_", "HTTPS_PROXY", "https_proxy", "MAKEFLAGS", "MAKELEVEL", "MFLAGS", "PYTEST_ADDOPTS")
     env = {name: value for name, value in os.environ.items() if not name.startswith(removed)}
     env["HOME"] = str(home)
     env["COTERIE_CONTAINER_ENGINE"] = os.environ.get("COTERIE_CONTAINER_ENGINE", "auto")  # see support/environment.py
