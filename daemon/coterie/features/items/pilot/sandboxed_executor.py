@@ -1,7 +1,7 @@
 """Talks to the executor process in a job's sandbox. Nothing that it sends is trusted, and its texts are masked here."""
 
 import re
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, fields
 from pathlib import Path
 from typing import Any, Final
@@ -15,14 +15,12 @@ from coterie.features.items.ledger.leases import Retry, Try, Verdict
 from coterie.features.items.ledger.ledger import PAUSE_S_MAX
 from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, TryStrayed
+from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.reports import Progress, Reports
-from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, Separation, ToExecutor
 from coterie.lists.fields import parse_json_untrusted
-from coterie.lists.plan import Item, Piece, name_pack
 from coterie.lists.records import Part, Record, Row, decode_record_untrusted, decode_row_untrusted, encode_frame
-from coterie.system.disk import mark_used
-from coterie_protocols.errors import BadMessage, TryLater, UserError
+from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.names import Cid
 
 ERROR_CHARS_MAX: Final = 1000
@@ -60,7 +58,7 @@ class SandboxedExecutor:
         self._control: _Connection | None = None
         self._lanes: dict[int, _Connection] = {}
         self._accepting = trio.Lock()
-        self._packs: dict[int, Path] = {}
+        self._inputs = ItemInputs(call)
         self._topics: set[str] = set()
         self._has_exited = trio.Event()
         self._exit_reason = "the program that runs the items has closed its socket"
@@ -101,14 +99,11 @@ class SandboxedExecutor:
 
     async def run_lease(self, progress: Progress, reports: Reports, *, stops_at_failure: bool) -> None:
         try:
-            pieces = list(_iter_pieces(progress.lines))
-            for pack in {piece.pack for piece in pieces}:
-                await self._fetch_pack(pack)
+            pieces = await self._inputs.fetch_pieces(progress.lines)
             lane = await self._open_lane(progress.lease.lane)
             request = {"type": ToExecutor.LEASE, "stops_at_failure": stops_at_failure, **_describe_lease(progress)}
             await lane.stream.send_all(encode_frame(request, b"".join(progress.lines)))
-            for piece in pieces:
-                await self._send_piece(lane, piece)
+            await self._inputs.send_pieces(lane.stream, pieces)
             await self._receive_results(lane, progress, reports)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise ExecutorKilled(await self._wait_for_exit()) from None
@@ -122,31 +117,6 @@ class SandboxedExecutor:
                 await self._control.stream.send_all(encode_frame({"type": ToExecutor.OPEN_LANE, "lane": number}))
                 self._lanes[number] = await self._accept()
         return self._lanes[number]
-
-    async def _fetch_pack(self, number: int) -> None:
-        """The store verifies a blob at each fetch, which would take too long for each of its many small files."""
-        if number in self._packs and self._packs[number].exists():
-            mark_used(self._packs[number])
-            return
-        artifacts = {artifact.name: artifact for artifact in self._call.store.list_artifacts()}
-        try:
-            self._packs[number] = await self._call.store.fetch(artifacts[name_pack(number)].blob)
-        except TryLater as error:
-            raise TryLater(f"an item's file is missing ({error.message}); its submitter must be online") from None
-
-    async def _send_piece(self, lane: _Connection, piece: Piece) -> None:
-        def read(offset: int, size: int) -> bytes:
-            with self._packs[piece.pack].open("rb") as file:
-                file.seek(offset)
-                return file.read(size)
-
-        end = piece.offset + piece.size
-        for offset in range(piece.offset, end, CHUNK_BYTES):
-            size = min(CHUNK_BYTES, end - offset)
-            data = await trio.to_thread.run_sync(read, offset, size)
-            if len(data) != size:
-                raise BadMessage("a pack lacks the file of an item")
-            await lane.stream.send_all(encode_frame({"type": ToExecutor.INPUT}, data))
 
     async def _receive_results(self, lane: _Connection, progress: Progress, reports: Reports) -> None:
         parts: list[Part] = []
@@ -242,13 +212,6 @@ def _describe_lease(progress: Progress) -> dict[str, object]:
         "tries": [{name: getattr(attempt, name) for name in _TRY_FIELDS} for attempt in lease.tries],
         "step": lease.step,
     }
-
-
-def _iter_pieces(lines: list[bytes]) -> Iterator[Piece]:
-    for line in lines:
-        file = None if line.startswith(b'"') else Item.decode(line).file
-        if file is not None and file.pieces is not None:
-            yield from file.pieces
 
 
 def _attach(row: Row, parts: list[Part]) -> Row:
