@@ -21,6 +21,7 @@ from coterie.node.ports.network import Unreachable
 from coterie.node.transfer.blob_fetcher import BlobFetcher
 from coterie.node.transfer.fetch_server import read_blob
 from coterie.system.disk import DiskFailed
+from coterie.system.file_range import FileRange
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
@@ -47,6 +48,13 @@ class RunBlobs:
         blob = await trio.to_thread.run_sync(self.fetcher.quotas.put_file, self.blobs, path, account)
         await self._attach(blob, known_run, account)
         return blob
+
+    async def store_range(self, content: FileRange, run: RunId, account: PeerId | None) -> File:
+        """Like `store`, for a part of an open file. The blob is shorter if the file ends early."""
+        known_run = self._get_run(run)
+        blob = await trio.to_thread.run_sync(self.fetcher.quotas.put_range, self.blobs, content, account)
+        await self._attach(blob, known_run, account)
+        return self._describe(blob, known_run)
 
     async def fetch(self, blob: Cid, run: RunId, sources: Sequence[PeerId], account: PeerId | None = None) -> None:
         """Make a blob local at the expense of `account`, and attach it. Raise TryLater or UserError on failure."""

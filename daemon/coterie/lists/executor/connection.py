@@ -29,6 +29,15 @@ class Connection:
         except ConnectionError:
             raise PilotGone from None
 
+    def send_file(self, kind: FromExecutor, descriptor: int, **fields: object) -> None:
+        """Pass an open file with a frame. Also raise OSError."""
+        frame = encode_frame({"type": kind, **fields})
+        try:
+            sent = socket.send_fds(self._socket, [frame], [descriptor])
+            self._socket.sendall(frame[sent:])
+        except ConnectionError:
+            raise PilotGone from None
+
     def receive(self) -> tuple[dict[str, Any], bytes]:
         text_size, data_size = FRAME_HEADER.unpack(self._read(FRAME_HEADER.size))
         return json.loads(self._read(text_size)), self._read(data_size)

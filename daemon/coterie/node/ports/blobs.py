@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
+from coterie.system.file_range import FileRange
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -94,6 +95,10 @@ class Blobs(Protocol):
 
     def put_file(self, path: Path) -> Cid:
         """Store a file durably, using constant memory, and return its CID."""
+        ...
+
+    def put_range(self, content: FileRange) -> Cid:
+        """Like `put_file`, for a part of an open file."""
         ...
 
     async def adopt(self, path: Path) -> Cid:

@@ -16,6 +16,7 @@ import trio
 from coterie.formats.humanize import format_binary_size
 from coterie.node.ports.blobs import Blobs, StoredBlob
 from coterie.system.disk import DiskFailed
+from coterie.system.file_range import FileRange
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
@@ -114,6 +115,14 @@ class DiskQuotas:
             reservation.add(size)
             blob = blobs.put_file(path)
             reservation.add(max(0, blobs.get_size(blob) - size))  # a job may still have been writing the file
+            reservation.commit(blob)
+        return blob
+
+    def put_range(self, blobs: Blobs, content: FileRange, member: PeerId | None) -> Cid:
+        """Like `put_file`, for a part of an open file."""
+        with self.open_reservation(member) as reservation:
+            reservation.add(content.size)
+            blob = blobs.put_range(content)
             reservation.commit(blob)
         return blob
 

@@ -15,6 +15,7 @@ from coterie.features.items.ledger.leases import Retry, Try, Verdict
 from coterie.features.items.ledger.ledger import PAUSE_S_MAX
 from coterie.features.items.messages import NOTICE_CHARS_MAX, FrameReader, Notice
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled, TryStrayed
+from coterie.features.items.pilot.executor_stream import ExecutorStream
 from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, Separation, ToExecutor
@@ -35,7 +36,7 @@ _MALFORMED: Final = (BadMessage, KeyError, TypeError, ValueError, OverflowError,
 
 @dataclass(frozen=True, slots=True)
 class _Connection:
-    stream: trio.SocketStream
+    stream: ExecutorStream
     reader: FrameReader
 
     async def receive(self) -> tuple[dict[str, Any], bytes]:
@@ -70,7 +71,7 @@ class SandboxedExecutor:
 
     def close(self) -> None:
         for connection in filter(None, (self._control, *self._lanes.values())):
-            connection.stream.socket.close()
+            connection.stream.close()
 
     def mask(self, text: str, chars_max: int = ERROR_CHARS_MAX) -> str:
         """Masking comes first, because a part of a secret would not be recognized."""
@@ -89,7 +90,7 @@ class SandboxedExecutor:
         return bool(frame.get("is_serial"))
 
     async def _accept(self) -> _Connection:
-        stream = await self._listener.accept()
+        stream = ExecutorStream(await self._listener.accept())
         return _Connection(stream, FrameReader(stream))
 
     async def _wait_for_exit(self) -> str:

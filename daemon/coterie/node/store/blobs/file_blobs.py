@@ -20,6 +20,7 @@ import trio
 from coterie.node.ports.blobs import BlobRemoval, BlobTooLarge
 from coterie.node.store.blobs.partial_files import SUFFIX, PartialFiles
 from coterie.system.disk import translate_disk_errors, write_with_reserve
+from coterie.system.file_range import FileRange
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import LEAF_BYTES, CidHasher, UnixfsHasher, create_hasher_for
@@ -140,6 +141,10 @@ class FileBlobs:
     def put_file(self, path: Path) -> Cid:
         """Store a file's content durably, using constant memory. Raise UserError if it exceeds the size limit."""
         return self._put(_read_chunks(path), str(path))
+
+    def put_range(self, content: FileRange) -> Cid:
+        """Like `put_file`, for a part of an open file."""
+        return self._put(content.iter_chunks(), "the file")
 
     async def adopt(self, path: Path) -> Cid:
         """Store an immutable file, using a hard link if possible. Raise UserError if it exceeds the size limit."""
