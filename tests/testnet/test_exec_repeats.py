@@ -243,8 +243,7 @@ def test_the_chunks_of_a_growing_file_stay_done(user, name, size) -> None:
         assert redirect(user, "a", *command)[0] == lines
     lines = lines.replace("5\n", "five\nsix\n")
     user.write(name, header + lines)
-    assert f"{name} no longer has" in redirect(user, "w", *command, code=2)[1]
-    assert redirect(user, "w", "--force", *command)[0] == lines
+    assert redirect(user, "w", *command)[0] == lines
 
 
 def test_a_chunk_that_ends_inside_a_line_is_replaced_by_its_continuation(user) -> None:
@@ -254,7 +253,7 @@ def test_a_chunk_that_ends_inside_a_line_is_replaced_by_its_continuation(user) -
         assert redirect(user, "w", *command)[0] == text
         assert read_files(user) == {"1": text}
     user.write("log", "the first\nlines of another log\n")
-    assert "no longer has 1 finished chunk" in redirect(user, "w", *command, code=2)[1]
+    assert "no longer has its 1 finished chunk" in redirect(user, "w", *command, code=2)[1]
 
 
 def test_the_results_of_a_rotated_log_stay(user) -> None:
@@ -265,7 +264,7 @@ def test_the_results_of_a_rotated_log_stay(user) -> None:
     user.write("log", "3\n")
     rows, messages = redirect(user, "w", *REDO, *command, code=2)
     assert rows == "1\n2\n"
-    assert "log no longer has 2 finished chunks" in messages
+    assert "log no longer has its 2 finished chunks" in messages
     assert redirect(user, "w", *KEEP, *command)[0] == "1\n2\n3\n"
     user.write("log", "3\n4\n")
     assert redirect(user, "w", *command)[0] == "1\n2\n3\n4\n"

@@ -1,8 +1,8 @@
 """Decides about the results of chunks that their file no longer has.
 
-A chunk that ended inside a line, and that the file has continued, is replaced by its successor. For any other, nothing
-shows whether the file was corrected, which makes its result wrong, or rotated, which makes that the only copy. If such
-a result would be removed, the user has to decide.
+If the file still has a finished chunk, or has continued one that ended inside a line, it was edited, and today's
+chunks replace the others. Otherwise, nothing shows whether it was corrected, which makes their results wrong, or
+rotated, which makes those the only copy. If one would be removed, the user has to decide.
 """
 
 from collections.abc import Container, Sequence
@@ -33,16 +33,12 @@ def keep_chunks(done: DoneFile, former: Sequence[Result], continued: Container[b
     return [result for result in former if result.key in continued]
 
 
-def refuse_loss(done: DoneFile, former: Sequence[Result], continued: Container[bytes], name: str) -> None:
+def refuse_loss(done: DoneFile, former: Sequence[Result], name: str) -> None:
     """A log and a pipe keep what they have got, but a file that is being rebuilt does not."""
-    count = 0
-    for result in former:
-        has_rows = result.printed and done.output.spool is not None
-        if result.key not in continued and (has_rows or any(map(done.files.exists, result.files))):
-            count += 1
-    if count:
+    is_rebuilt = done.output.spool is not None
+    if any((result.printed and is_rebuilt) or any(map(done.files.exists, result.files)) for result in former):
         raise UserError(
-            f"{name} no longer has {format_count(count, 'finished chunk')}",
+            f"{name} no longer has its {format_count(len(former), 'finished chunk')}",
             "if it was rotated, add --stale keep to keep their results; if it was edited, add --force to remove them",
         )
 

@@ -105,10 +105,11 @@ class Repetition:
         assert isinstance(chunks, Chunks), "only chunks have a source"
         former = list_former_chunks(self._done, self._today.source, self._keys)
         continued = find_continued_chunks(self._record, chunks, former)
+        is_same_file = continued or any(map(self._record.find, self._keys))
         if self._options.stale == "keep":
             former = keep_chunks(self._done, former, continued)
-        elif not self._delivery.force and not self._options.dry_run:
-            refuse_loss(self._done, former, continued, str(chunks.source))
+        elif not (is_same_file or self._delivery.force or self._options.dry_run):
+            refuse_loss(self._done, former, str(chunks.source))
         self._outdated_chunks = former
 
     def _select_for_schedule(self) -> Review:
