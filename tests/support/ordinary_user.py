@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from coterie.sandbox.isolation.isolation import list_runtime_paths
+from coterie.sandbox.isolation.runtime_paths import list_runtime_paths
 from coterie.sandbox.processes.system_calls import (
     CLONE_NEWNS,
     MS_PRIVATE,

@@ -65,7 +65,7 @@ def submit_map(
         return None
     sender = Sender(calls)
     prepared = prepare(workflow, None if isinstance(source, bool) else Path(source), sender)
-    if isinstance(prepared.requirements, str | os.PathLike):  # they are beside the modules, also in a wider tree
+    if isinstance(prepared.requirements, str | os.PathLike):  # they are next to the modules, also in a wider tree
         prepared = replace(prepared, requirements=prepared.tree.resolve() / prepared.requirements)
     if source is not False:
         prepared = prepared.enter_working_dir(may_widen=source is True)

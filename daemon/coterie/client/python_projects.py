@@ -91,7 +91,8 @@ def _use_lock(lock: Table, own: Sequence[str], project: Path) -> Packages:
 
 def read_project(path: Path, relocator: Relocator, lock: Path | None = None) -> Packages:
     """A project that can be built is installed as editable, as uv and Poetry do."""
-    project, document = path.parent, read_toml(path)
+    project = path.parent
+    document = read_toml(path)
     is_package = "build-system" in document and get_table(document, "tool", "poetry").get("package-mode", True)
     own = [relocator.locate(project, project.resolve().name)] if is_package else []
     editable = [f"-e {shlex.quote(location)}" for location in own]

@@ -95,7 +95,7 @@ def _read_lines(lines: list[str], relocator: Relocator) -> Packages:
 
 
 def _refuse_logins(lines: Sequence[str]) -> None:
-    """Every member can read the requirements of a run. A user name alone is a token only for an index."""
+    """Every member can read the requirements of a run. Only an index takes a bare user name as a token."""
     for line in lines:
         for login in _LOGIN.findall(line):
             user, has_password, password = login.partition(":")

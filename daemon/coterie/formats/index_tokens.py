@@ -1,6 +1,6 @@
 """Keeps the path of a package index from the other machines, because some services have the token there.
 
-Nothing tells a token from a name. Every part of the path that is long enough to be a secret is therefore replaced by
+A token can look like any name. Every part of the path that is long enough to be a secret is therefore replaced by
 its digest, and a machine restores it from a URL that it has itself, or that the submitter passes as a secret.
 """
 

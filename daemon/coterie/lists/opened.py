@@ -1,6 +1,6 @@
 """The names of the source files that a list has opened, on their way from its executors to its readers.
 
-The names travel percent-encoded, because JSON cannot have every file name. None stands for *unknown*: any file of the
+The names travel percent-encoded, because JSON cannot have every file name. None means *unknown*: any file of the
 source tree can have been opened. See SPEC.md section 7.14.
 """
 
@@ -16,7 +16,7 @@ UNOBSERVED: Final = "."
 
 
 class OpenedFiles:
-    """A set of encoded names that keeps their order, so that a count tells which of them a receiver has."""
+    """A set of encoded names that keeps their order, so that a count shows which of them a receiver has."""
 
     def __init__(self, names: Iterable[str] | None = ()) -> None:
         self._ordered: list[str] = []

@@ -1,6 +1,6 @@
 """Carries the modification times, modes and empty directories that a source tree's tar file lacks.
 
-They travel beside it, so that its CID depends only on the content. SPEC.md has the format.
+They travel separately, so that its CID depends only on the content. SPEC.md has the format.
 """
 
 import json

@@ -35,7 +35,7 @@ def _list_lines(text: str, root: Path) -> Iterator[str]:
 
 
 def _is_absolute(text: str) -> bool:
-    """In .gitignore, a leading slash stands for the current directory. Refuse a pattern that could mean either."""
+    """In .gitignore, a leading slash means the current directory. Refuse a pattern that could mean either."""
     if not any(glob.iglob(text, include_hidden=True)):
         return False
     if any(glob.iglob(f".{text}", include_hidden=True)):

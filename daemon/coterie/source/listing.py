@@ -40,7 +40,7 @@ def list_unignored(root: Path) -> Iterator[tuple[str, Tracking]]:
     """Raise UserError.
 
     Outside Git, yield the directory of a Python virtual environment but not its files, because a virtual environment
-    cannot be relocated. An unreadable directory stands for its files too.
+    cannot be relocated. An unreadable directory represents its files too.
     """
     if is_clone(str(root)) or run_git_if_repository(root, "rev-parse", "--is-inside-work-tree") is not None:
         return _list_in_git(root, "", SUBMODULE_DEPTH_MAX)

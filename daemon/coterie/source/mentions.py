@@ -54,7 +54,7 @@ def find_in_command(arguments: Iterable[str], shell_scripts: Iterable[str] = ())
     commands = [list(arguments)]
     for script in shell_scripts:
         commands.append(list(_split_shell(script)))
-        # Only here is a wildcard without any name, such as `*`, certain to stand for files.
+        # Only here is a wildcard without any name, such as `*`, certain to mean files.
         unquoted = re.sub(rf"{_QUOTED}|\bcase\b.*\besac\b", "''", script, flags=re.DOTALL)
         yield from (Mention(word, is_pattern=True) for word in _split_shell(unquoted) if word in ("*", "./*", "*/*"))
     for words in commands:

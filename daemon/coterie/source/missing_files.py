@@ -136,7 +136,7 @@ class MissingFiles:
         return any(not self._is_in_tree(file) and not self._is_exempt(file) for file in self._walk(name))
 
     def _is_missing_output(self, name: str, mention: Mention) -> bool:
-        """A command can read the log to which `>>` appends. It then names that file, and no wildcard stands for it."""
+        """A command can read the log to which `>>` appends. It then names that file, and no wildcard matches it."""
         selection = self._selection
         if not selection.is_own_output(name) or name in selection.packed or self._is_left_out(name):
             return False

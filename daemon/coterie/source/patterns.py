@@ -68,7 +68,7 @@ class Patterns:
         return None
 
     def matches(self, name: str, *, is_directory: bool = False) -> bool:
-        """A directory stands for everything in it, and no negated pattern takes an entry out of it."""
+        """A directory matches everything in it, and no negated pattern takes an entry out of it."""
         parent = name.rpartition("/")[0]
         if parent not in self._directories:
             self._directories[parent] = self.matches(parent, is_directory=True)

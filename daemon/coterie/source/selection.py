@@ -169,7 +169,7 @@ class Selection(Outgoing):
         return replace(result, skipped=(*result.skipped, *self.describe_withheld()))
 
     def has_content(self, name: str, packed: Collection[str]) -> bool:
-        """A link can stand for its content only if it leads straight to a file that is `packed`."""
+        """A link can replace its content only if it leads straight to a file that is `packed`."""
         if name in self.followed or not self.lookups.is_link(name):
             return True
         link = os.readlink(f"{self.root}/{name}")

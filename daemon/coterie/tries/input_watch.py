@@ -1,4 +1,4 @@
-"""Tells which inputs of a list have been used by anything but the tries of their own items. See inotify(7).
+"""Reports which inputs of a list have been used by anything but the tries of their own items. See inotify(7).
 
 A watch on the file could not tell who has opened it, because all overlays share that file. The directories of a tree
 belong to one lane, whose tries run one after the other. So each lane watches the directories of the inputs in its own

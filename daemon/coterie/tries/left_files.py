@@ -179,7 +179,7 @@ def _iter_outside(path: Path, shown: str, name: str) -> Iterator[LeftFile]:
 
 
 def _list_if_result(path: Path, shown: str, name: str) -> list[LeftFile]:
-    """An empty directory beside the tree would exist at home too."""
+    """An empty directory next to the tree would exist at home too."""
     is_result = path.is_dir() and not _BY_PRODUCT.fullmatch(path.name) and not _is_environment(path)
     return [LeftFile(shown, name, path, is_outside=True)] if is_result else []
 

@@ -1,6 +1,6 @@
 """Tells which files of the source tree the set-up and the tries have opened. See inotify(7).
 
-Each file has a watch of its own, which fires once. Unlike the watch of a directory, it follows the file through links
+Each file has its own watch, which fires once. Unlike the watch of a directory, it follows the file through links
 and mounts, and repeated opens cost nothing. An event does not say who has caused it, so a tree must not be watched
 while Coterie copies it. Whatever is in doubt counts as opened.
 """
@@ -165,7 +165,7 @@ class OpenWatch:
         return self._watches.keys() - remaining
 
     def _count_with_content(self, name: str) -> None:
-        """The files of a directory that is renamed have no events of their own."""
+        """The files of a directory that is renamed get no events."""
         if name not in self._directories:
             self._count([name])
             return

@@ -26,7 +26,7 @@ class Place(NamedTuple):
         return {**directories, **build_trace_variables(self.temporary), MARK_VARIABLE: self.processes.mark}
 
     def list_neighbors(self) -> list[Path]:
-        """Return what a try has created beside the tree."""
+        """Return what a try has created next to the tree."""
         top = self.tree.top
         names = os.listdir(top.parent) if self.has_own_parent else []
         return [top.parent / name for name in names if name not in (top.name, TEMPORARY_NAME)]

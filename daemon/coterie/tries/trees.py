@@ -68,7 +68,7 @@ class Trees:
 
     @property
     def _has_copies(self) -> bool:
-        """Whether each lane has files of its own, instead of those of the checkout."""
+        """Whether each lane has private files, instead of those of the checkout."""
         if self.separation is Separation.MOUNTS:
             return self._needs.clean_copy is not None
         return self.separation is Separation.COPIES
@@ -159,7 +159,7 @@ class Trees:
         return self._opened.list_from(start)
 
     def has_try_strayed(self) -> bool:
-        """Nothing tells which of those that are running."""
+        """It can be any of those that are running."""
         if self.separation is Separation.MOUNTS:
             return has_container_engine_started()
         return self.separation is Separation.SHARED and self._shared is not None and self._shared.list_written() != []

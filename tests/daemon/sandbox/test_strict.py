@@ -15,7 +15,8 @@ from coterie.actions.runner.jobs.package_mirrors import PackageMirrors
 from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH, RunnerSettings
 from coterie.app.runner_settings import build_strict_settings
 from coterie.sandbox.isolation import token_files, toolchains
-from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
+from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings
+from coterie.sandbox.isolation.runtime_paths import list_runtime_paths
 from coterie.sandbox.isolation.strict import StrictSettings
 from coterie.sandbox.processes import masking
 from coterie.settings.settings import Settings

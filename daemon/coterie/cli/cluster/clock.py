@@ -83,7 +83,8 @@ def _print_log(client: Client, limit: int, as_json: bool) -> None:
 
 def format_history(clock: ClockDocument) -> str:
     """Describe how far back the run history goes, and what blocks further pruning."""
-    until, blocker = clock["forgotten_until"], clock["held_up_by"]
+    until = clock["forgotten_until"]
+    blocker = clock["held_up_by"]
     if clock["is_excerpt"]:
         return PARTIAL_HISTORY
     extent = f"runs since {until[:10]}" if until else "all runs"

@@ -65,7 +65,8 @@ def parse_scope(client: Client, option: str | None) -> str:
 
 def report_matches(client: Client, entry: ValueDocument | EnvironmentDocument) -> None:
     """Name the repositories that a pattern selects or skips, and warn if a scope selects none."""
-    scope, matches = entry["repository"], entry["matches"]
+    scope = entry["repository"]
+    matches = entry["matches"]
     if not scope or os.path.isdir(scope) or (entry["is_shared"] and not entry["is_pattern"]):
         return
     recorded = {name for item in client.repositories()["repositories"] for name in item["bound_names"]}

@@ -70,7 +70,8 @@ class SecretResealer:
             workflow = decode_registration_untrusted(file.read())
         if not workflow.secrets or former.isdisjoint(parse_recipients_untrusted(workflow.secrets)):
             return None
-        me, readers = self.node.me, list_registration_readers(self.node)
+        me = self.node.me
+        readers = list_registration_readers(self.node)
         values = open_sealed_untrusted(workflow.secrets, me, self.key)
         sealed = seal(values, me, readers, secrets.token_bytes(RANDOM_BYTES))
         return replace(op, workflow=self.blobs.put(encode_registration(replace(workflow, secrets=sealed))))

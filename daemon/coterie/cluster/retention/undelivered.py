@@ -1,4 +1,4 @@
-"""Measures the results of schedules that are kept until they are delivered, and says when they leave no room."""
+"""Measures the results of schedules that are kept until they are delivered, and says when they fill the store."""
 
 from collections import defaultdict
 

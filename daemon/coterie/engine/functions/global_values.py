@@ -59,7 +59,7 @@ def measure_globals(function: Any, tree: Path, exempt: Collection[str] = ()) -> 
 
 
 def _is_named(path: str, names: Collection[str]) -> bool:
-    """A name can begin with its module, and an object stands for its attributes."""
+    """A name can begin with its module, and the name of an object covers its attributes."""
     module, _, name = path.partition(":")
     return any(f"{name}.".startswith(other.removeprefix(f"{module}.") + ".") for other in names)
 

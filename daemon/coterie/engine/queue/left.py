@@ -32,7 +32,7 @@ class TreeWrites:
         self.place = place
         self.top = place.tree.top
         self.handle = f"/proc/self/fd/{os.open(self.top, os.O_PATH)}"
-        """A path that tells this tree from the others that are mounted at `top`."""
+        """A path that distinguishes this tree from the others that are mounted at `top`."""
         self.is_accepted: Callable[[str], bool] = lambda _: False
         """Selects the files that need no comparison."""
         self._travelled = travelled

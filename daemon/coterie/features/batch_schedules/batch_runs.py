@@ -69,8 +69,10 @@ class BatchRuns:
             for run in self.node.runs.all:
                 await self._replace(run)
             while True:
-                if (changed := await anext(changes)) and (known := self.node.runs.get(changed)):
-                    await self._replace(known)
+                run_id = await anext(changes)
+                changed = self.node.runs.get(run_id) if run_id else None
+                if changed is not None:
+                    await self._replace(changed)
 
     async def _replace(self, run: Run) -> None:
         """Start a converted run for a scheduled time that would otherwise be lost.

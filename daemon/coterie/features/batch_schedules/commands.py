@@ -31,7 +31,7 @@ def convert_command(document: dict[str, Any], machines: int, source: Path, conve
     invocation = Invocation.decode(encoded)._replace(has_basic_placeholders=True)
     labels = job["runs-on"][1:-1]  # the builder adds the first and the last
     division, items = _read_items(source)
-    # With resource labels, each batch that could run at once had its own reservation.
+    # With resource labels, each concurrent batch had its own reservation.
     fleet = Fleet(machines, division["window"], reserves=bool(parse_request(labels)))
     group_size = _choose_group_size(division["sizes"], division["max_parallel"]) if invocation.outputs else 0
     plan = Plan(

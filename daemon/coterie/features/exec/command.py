@@ -107,7 +107,7 @@ class _ExecCommand(click.Command):
 @click.option("--output", "outputs", multiple=True, metavar="DIR", help="Bring back what the command writes there.")
 @_apply_option
 @_branch_option
-@click.option("--no-history", is_flag=True, help="Send HEAD alone, without its ancestors and the excluded files.")
+@click.option("--no-history", is_flag=True, help="Send only HEAD, without its ancestors and the excluded files.")
 @click.option("--discard", multiple=True, metavar="PATTERN", help="Drop these files if the command writes them.")
 @click.option("--include", multiple=True, metavar="PATTERN", help="Also send these files, which Git ignores.")
 @click.option("--exclude", multiple=True, metavar="PATTERN", help="Keep these files here, as in .gitignore.")

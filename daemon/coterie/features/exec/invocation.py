@@ -30,7 +30,7 @@ TRIES_DIR: Final = ".coterie-tries"
 It is in RUNNER_TEMP, where the daemon reads it, and hidden because the command can use that directory too.
 """
 STARTED_FILE: Final = ".coterie-started"
-"""Is created in RUNNER_TEMP before a command with checked secrets starts, so its time tells what that has changed."""
+"""Is created in RUNNER_TEMP before a command with checked secrets starts, so its time shows what that has changed."""
 REVEAL_ADVICE: Final = (
     "only the submitting machine can read that result; if it is meant to contain the secret, add --reveal-secret NAME"
 )

@@ -16,7 +16,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.names import STATE_NAME_PATTERN, STATE_NAME_RULE
 
 FAILED_SUFFIX: Final = ".failed"
-"""Of the directory beside an output directory that has the files of failed items."""
+"""Of the directory next to an output directory that has the files of failed items."""
 
 
 @dataclass(frozen=True, slots=True)

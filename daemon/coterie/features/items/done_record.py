@@ -126,7 +126,7 @@ class DoneRecord:
     """The same for each result whose output was delivered before its change."""
     dependencies: dict[str, Dependencies] = field(default_factory=dict[str, Dependencies])
     adopted: str = ""
-    """The recipe that stands for that of the results of 0.7.0."""
+    """The recipe that represents that of the results of 0.7.0."""
     own_files: set[str] = field(default_factory=set[str])
     """Those of all recipes."""
     edits: dict[tuple[bytes, str], dict[str, Edit]] = field(default_factory=dict[tuple[bytes, str], dict[str, Edit]])

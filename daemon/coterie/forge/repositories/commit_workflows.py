@@ -416,7 +416,8 @@ class CommitWorkflows:
 
     async def _archive_commit(self, commit: str, ref: str, workflow: str, event: str = "") -> Cid:
         """Return the CID of a blob with the commit's files, and the history that the text `workflow` asks for."""
-        blobs, key = self.starter.blobs, (commit, ref, workflow)
+        blobs = self.starter.blobs
+        key = (commit, ref, workflow)
         cached = self._archives.get((*key, event)) or self._archives.get((*key, ""))
         if cached is not None and blobs.touch(cached):
             return cached

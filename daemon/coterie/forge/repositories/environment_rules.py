@@ -97,7 +97,8 @@ class RuleImporter:
             self.notes.append(f"no rules of environments were imported: {problem}")
 
     async def _import_rules(self, environment: Mapping[str, Any]) -> None:
-        name, policy = environment["name"], environment.get("deployment_branch_policy") or {}
+        name = environment["name"]
+        policy = environment.get("deployment_branch_policy") or {}
         if self.sharing.has("environment", self.repository.name, name) or not (policy or environment["rules"]):
             return
         local = self.sharing.local.environments.get_rules((self.repository.name,))

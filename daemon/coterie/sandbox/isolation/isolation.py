@@ -3,16 +3,12 @@
 import os
 import pwd
 import shutil
-import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import astuple, dataclass, field, fields, replace
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Final, Literal
 
-import coterie
-import coterie_protocols
 from coterie.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.sandbox.isolation.host_homes import find_host_homes
 from coterie.sandbox.isolation.remedies import (
@@ -22,6 +18,7 @@ from coterie.sandbox.isolation.remedies import (
     format_ids_remedy,
     format_slirp_hint,
 )
+from coterie.sandbox.isolation.runtime_paths import find_runtime_links, list_runtime_paths
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs
 from coterie.sandbox.network.network_config import TUN_DEVICE, Destination, NetworkPlan
 from coterie.sandbox.processes.closed_paths import ClosedPaths
@@ -29,7 +26,6 @@ from coterie.sandbox.processes.image_root import ImageLayout
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.sandbox.processes.users import read_subordinate_ids
 from coterie.sandbox.workspace import Workspace
-from coterie.system.links import find_links
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir, get_user_homes
 from coterie.system.packages import format_package_command
 from coterie_protocols.errors import UserError
@@ -52,8 +48,6 @@ FIREWALL_PROGRAM: Final = "nft"
 SLIRP_PROGRAM: Final = "slirp4netns"
 """The program that connects a job's private network to the outside. Its package has the same name."""
 NETWORK_PACKAGES: Final = (SLIRP_PROGRAM, "nftables")
-PYTHON_PARTS: Final = ("bin", "include", "lib", "lib64", "pyvenv.cfg")
-"""The entries of its prefix that Python needs."""
 _NETWORK_FIELDS: Final = ("slirp_program", "firewall_program", "reachable", "divert_program")
 PRIVATE_DIRS: Final = frozenset({"/tmp", "/var/tmp"})
 _NEVER_HIDDEN: Final = PRIVATE_DIRS | {"/"}  # may contain a socket; jobs get a private /tmp anyway
@@ -454,32 +448,6 @@ def _find_linked_programs(search_path: str) -> Iterator[str]:
                 is_program = is_below(path, PRIVATE_DIRS) and os.path.isfile(path) and os.stat(path).st_mode & 0o111
                 if is_program and os.path.realpath(path) == path:
                     yield path
-
-
-def list_runtime_paths() -> tuple[str, ...]:
-    """Return the directories of Python, pip and Coterie, which run the built-in actions inside the sandbox."""
-    packages = (str(Path(module.__path__[0]).parent) for module in (coterie, coterie_protocols))
-    paths = (*_list_python_paths(sys.prefix), *_list_python_paths(sys.base_prefix), *packages)
-    if (pip := find_spec("pip")) and pip.origin and not is_below(pip.origin, paths):  # pipx keeps it elsewhere
-        return *paths, str(Path(pip.origin).parents[1])
-    return paths
-
-
-def find_runtime_links() -> dict[str, str]:
-    """Return the symbolic links without which this installation's interpreter would not start or find its packages."""
-    base_executable = getattr(sys, "_base_executable", sys.executable)  # `venv` creates environments from it
-    return find_links((sys.executable, base_executable, *list_runtime_paths()))
-
-
-def _list_python_paths(prefix: str) -> Iterable[str]:
-    if not is_user_prefix(prefix):
-        return (prefix,)
-    return filter(os.path.exists, (f"{prefix}/{name}" for name in PYTHON_PARTS))
-
-
-def is_user_prefix(prefix: str) -> bool:
-    """Return whether a prefix is `~/.local`, which also has the data of the user's other programs, such as keyrings."""
-    return os.path.realpath(prefix) in (os.path.realpath(f"{home}/.local") for home in get_user_homes())
 
 
 def _find_data_dirs() -> Iterator[Path]:

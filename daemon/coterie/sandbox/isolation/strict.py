@@ -10,7 +10,6 @@ from typing import Final
 from coterie.sandbox.isolation.isolation import (
     FIREWALL_PROGRAM,
     NETWORK_PACKAGES,
-    PYTHON_PARTS,
     Confinement,
     Isolation,
     IsolationFailed,
@@ -18,11 +17,10 @@ from coterie.sandbox.isolation.isolation import (
     build_confinement,
     find_system_program,
     is_below,
-    is_user_prefix,
-    list_runtime_paths,
 )
 from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.remedies import format_slirp_hint
+from coterie.sandbox.isolation.runtime_paths import PYTHON_PARTS, is_user_prefix, list_runtime_paths
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.toolchains import (
     find_installation_root,

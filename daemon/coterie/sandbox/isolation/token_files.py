@@ -14,7 +14,8 @@ from typing import Final
 
 from coterie.sandbox.isolation.conda_logins import CACHED_FILES_MAX, list_conda_files_with_logins
 from coterie.sandbox.isolation.hidden_entries import find_hidden_entries
-from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings, list_runtime_paths
+from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings
+from coterie.sandbox.isolation.runtime_paths import list_runtime_paths
 from coterie.sandbox.isolation.toolchains import find_package_dir, find_toolchains, list_extra_dirs
 from coterie.sandbox.processes.masking import PROGRAM_DIRS
 from coterie.system.locations import get_user_homes

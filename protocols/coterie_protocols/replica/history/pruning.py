@@ -229,7 +229,8 @@ class Pruner:
 
     def _select_retained_runs(self) -> set[RunId]:
         """Select the old runs to retain: in progress, recently finished, repeated by a rerun in progress, or kept."""
-        authority, kept = self.state.authority, find_kept_runs(self.state)
+        authority = self.state.authority
+        kept = find_kept_runs(self.state)
         retained, epoch = set[RunId](), self.state.sequence.get_epochs(authority)[-1].position
         for run in self.state.runs:
             ended_ms = run.get_ended_ms(authority)

@@ -27,7 +27,8 @@ from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH
 from coterie.actions.runner.jobs.sandboxes import SandboxSettings
 from coterie.sandbox.hosted_paths import HOSTED_SUPPORT
 from coterie.sandbox.image_programs import read_image_text
-from coterie.sandbox.isolation.isolation import Confinement, Isolation, list_runtime_paths
+from coterie.sandbox.isolation.isolation import Confinement, Isolation
+from coterie.sandbox.isolation.runtime_paths import list_runtime_paths
 from coterie.sandbox.isolation.strict import CERTIFICATE_VARIABLES
 from coterie.sandbox.processes.image_root import (
     ENGINE_PATHS,

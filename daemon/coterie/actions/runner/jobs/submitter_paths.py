@@ -14,7 +14,8 @@ from coterie.actions.runner.jobs.environment import build_base_environment
 from coterie.actions.runner.jobs.runner_settings import SEARCH_PATH, RunnerSettings
 from coterie.formats.submitter import Submitter
 from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE
-from coterie.sandbox.isolation.isolation import PYTHON_PARTS, Confinement, is_below, list_runtime_paths
+from coterie.sandbox.isolation.isolation import Confinement, is_below
+from coterie.sandbox.isolation.runtime_paths import PYTHON_PARTS, list_runtime_paths
 from coterie.sandbox.isolation.toolchains import find_toolchain_dirs
 from coterie.sandbox.processes.closed_paths import INSTALLATION_DIRS, list_open_dirs
 from coterie.sandbox.processes.host_files import list_directory
@@ -54,7 +55,7 @@ def _find_data_dirs(tools: Iterable[str], search_path: str) -> Iterator[str]:
     """Yield the machine's directories that an overlay may cover, and that belong to neither packages nor tools."""
     programs = [os.path.realpath(path) for path in (*tools, *search_path.split(":"), HOSTED_TOOL_CACHE)]
     directories = [path for path in _list_subdirectories(("/opt", "/var")) if path not in _PACKAGE_DIRS]
-    if os.geteuid() != 0:  # the owner tells them from those of packages, unless it is root
+    if os.geteuid() != 0:  # the owner distinguishes them from those of packages, unless it is root
         candidates = _list_subdirectories(("/var/lib", "/var/log", "/var/cache", "/var/spool"))
         directories += (path for path in candidates if os.access(path, os.W_OK))
     for directory in directories:

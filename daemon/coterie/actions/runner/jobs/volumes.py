@@ -6,7 +6,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from coterie.actions.runner.jobs.job_request import JobRequest
-from coterie.sandbox.isolation.isolation import Confinement, list_runtime_paths
+from coterie.sandbox.isolation.isolation import Confinement
+from coterie.sandbox.isolation.runtime_paths import list_runtime_paths
 from coterie.system.locations import (
     CONFIG_VARIABLE,
     SYSTEM_DATA_DIR,

@@ -1,4 +1,4 @@
-"""An empty standard input that tells whether anything has read it."""
+"""An empty standard input that detects whether anything has read it."""
 
 import os
 from pathlib import Path

@@ -18,7 +18,7 @@ def withhold_if_leaking(
     returned: Scan | None,
     left: Scan | None,
 ) -> str:
-    """Return why the result was stored for the submitter alone, or "" if the caller may store it.
+    """Return why the result was stored only for the submitter, or "" if the caller may store it.
 
     `returned` replaces the files of the output directories. Raise UserError or OSError.
     """

@@ -64,7 +64,7 @@ def _is_in(path: str, outputs: Sequence[str]) -> bool:
 
 
 def _find_targets(code: str, arguments: Sequence[str]) -> Iterator[_Target]:
-    """A file that the command also replaces keeps no earlier rows. A variable may stand for any of the arguments."""
+    """A file that the command also replaces keeps no earlier rows. A variable may hold any of the arguments."""
     replaced = {match["word"] or match["path"] for match in _REPLACE.finditer(code)}
     for match in _APPEND.finditer(code):
         text = match["word"] or match["path"]

@@ -46,7 +46,7 @@ def _refuse_excluded(tree: LocalTree, tips: str) -> None:
     if paths := sorted(map(tree.to_item, _select_excluded(tree, set(names)))):
         raise UserError(
             f"the history would travel, and it has files that --exclude matches: {format_truncated_list(paths)}",
-            "add --no-history, which sends HEAD alone, without those files",
+            "add --no-history, which sends only HEAD, without those files",
         )
 
 

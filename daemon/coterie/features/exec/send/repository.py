@@ -98,7 +98,8 @@ def _list_uncommitted(root: Path, sent: Collection[str], *, is_for_branch: bool)
     """A file that stays here, such as `.env`, counts as it was committed."""
     uncommitted = _Uncommitted([], [], [])
     for line in split_names(run_local_git(root, *_STATUS)):
-        state, name = line[:2], line[3:]
+        state = line[:2]
+        name = line[3:]
         is_nested_clone = name.endswith("/")
         if is_nested_clone or is_reserved(name):
             continue

@@ -65,7 +65,7 @@ COMMIT_PAUSE_S_MAX: Final = 1.0
 PAUSE_COMMIT_INTERVAL_S: Final = 10.0
 """During a pause, nothing else may be committed, and a successor would wait for all of it again."""
 DROPPED_NAMED_MAX: Final = 10
-"""How many dropped items get a notice of their own."""
+"""How many dropped items get a separate notice."""
 _DROPPED: Final = "dropped an added item with a private host: {} (to follow such links, list one yourself)"
 _DROPPED_MORE: Final = "further added items with private hosts are dropped without being named"
 _SINGLE_COPY: Final = "some results are only on {} until another machine can take a copy"

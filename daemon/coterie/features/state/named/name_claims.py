@@ -90,7 +90,7 @@ class NameClaims:
         return owner if is_fresh or self._is_in_use(state) else None
 
     def _find_private_rival(self, state: Address, project: Project) -> Owner | None:
-        """A member that may only submit has states of its own, but all members share the names of schedules."""
+        """A member that may only submit has private states, but all members share the names of schedules."""
         registration = self._node.coterie.registrations.get(state.name)
         if registration is None:
             return None

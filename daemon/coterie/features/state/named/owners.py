@@ -1,6 +1,6 @@
 """Records which project the name of a command's state or schedule belongs to.
 
-The owner has a chain of its own, beside that of the state: the witnesses of a running job depend on the position of
+The owner has a chain that is separate from the state's: the witnesses of a running job depend on the position of
 the state's record, and a member with release 0.7.0 would drop a field that it does not know.
 """
 
