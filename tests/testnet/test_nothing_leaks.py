@@ -176,6 +176,8 @@ class Project:
 def plant_in_source_trees(project: Project) -> None:
     project.plant_credentials(".", "the source tree")
     project.plant_credentials("out", "the first content of --output")
+    project.plant(".flaskenv", ".flaskenv")
+    project.write("binary-key", f"\x30\x2e\x02\x01\x00\x30{mark('private key in DER')}")
     project.plant("keys/top.txt", "excluded file")
     project.plant("keys/old/deep.txt", "excluded file")
     project.write("notes", mark("members untracked file"))
@@ -322,10 +324,12 @@ def plant_in_a_package_index(project: Project) -> None:
 
 def plant_on_machines(project: Project) -> None:
     coterie = project.coterie
-    (coterie.top / "bin" / ".env").write_text(mark("private hidden file on the PATH"))
+    (coterie.top / "bin" / "old").mkdir()
+    for name in (".env", "old/.env"):
+        (coterie.top / "bin" / name).write_text(mark(f"private {name} on the PATH"))
     (coterie.top / "diary").write_text(mark("private file of a machine without a sandbox"))
     start = f"coterie exec --env TOP={coterie.top}"
-    project.run(f"{start} sh -c 'cat $TOP/bin/.env; true'")
+    project.run(f"{start} sh -c 'cat $TOP/bin/.env $TOP/bin/old/.env; true'")
     project.run(f"{start} --on bare --detach sh -c 'cat $TOP/diary'", None)
     coterie.wait_for(coterie.bare)
     Project(coterie, "on bare", coterie.bare).run("coterie exec --on bare true")  # it would take the older job first
