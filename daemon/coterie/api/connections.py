@@ -55,10 +55,13 @@ class HttpConnection:
 
     async def send_all(self, data: bytes) -> None:
         with trio.move_on_after(SEND_TIMEOUT_S) as timeout_scope:
-            await self.stream.send_all(data)
+            await self._send(data)
         if timeout_scope.cancelled_caught:
             self.abort()
             raise trio.BrokenResourceError(f"the client did not read any data for {SEND_TIMEOUT_S:g} s")
+
+    async def _send(self, data: bytes) -> None:
+        await self.stream.send_all(data)
 
     async def receive_some(self, bytes_max: int) -> bytes:
         return bytes(await self.stream.receive_some(bytes_max))
@@ -118,7 +121,7 @@ class HttpServer:
                     connection.abort()  # This also interrupts the shielded sends.
 
     async def _serve(self, stream: trio.SocketStream) -> None:
-        connection = HttpConnection(stream)
+        connection = self.wrap(stream)
         if len(self._connections) >= self.connections_max:
             log.warning("too many connections", server=self.name, limit=self.connections_max)
             connection.abort()
@@ -134,6 +137,10 @@ class HttpServer:
         finally:
             self._connections.discard(connection)
             connection.abort()
+
+    def wrap(self, stream: trio.SocketStream) -> HttpConnection:
+        """It is called in the task that serves the connection."""
+        return HttpConnection(stream)
 
     async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve the requests of one client until it disconnects."""

@@ -14,10 +14,14 @@ from coterie.cluster.status_views import IsolationView
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """The result of a health check. Unlike the status, its cost does not grow with the history."""
+    """The result of a health check. Unlike the status, its cost does not grow with the history.
+
+    It `has_descriptor` if a file descriptor has arrived with the request.
+    """
 
     version: str
     isolation: IsolationView | None = None
+    has_descriptor: bool = False
     status: Literal["ok"] = "ok"
     schema: Literal["coterie.health/1"] = "coterie.health/1"
 

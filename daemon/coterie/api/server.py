@@ -14,6 +14,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, ConnectionPool, HttpConnection, HttpServer
+from coterie.api.descriptors import CONNECTION, LocalConnection
 from coterie.api.guard import Application, RequestGuard
 from coterie.api.peer_credentials import PEER_PID, PEER_UID
 from coterie.api.problems import MEDIA_TYPE, build_problem, encode_problem
@@ -128,6 +129,11 @@ class ControlServer(HttpServer):
         self._shells = shells
         self._has_group = has_group
         self._rejected = ConnectionPool(REJECTED_MAX)
+
+    def wrap(self, stream: trio.SocketStream) -> HttpConnection:
+        connection = LocalConnection(stream)
+        CONNECTION.set(connection)
+        return connection
 
     async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve an authorized client, or send an unauthorized client the reason for its rejection."""

@@ -1,19 +1,22 @@
 """Uploads of source trees.
 
-Clients send file contents instead of paths, because the daemon may run as another user or with a private /tmp.
+Clients send content or descriptors instead of paths, because the daemon may run as another user or with a private /tmp.
 """
 
 import os
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Generator
-from contextlib import contextmanager
+from contextlib import aclosing, contextmanager
 from http import HTTPStatus
 from pathlib import Path
 from typing import IO
 
 import trio
+from starlette.requests import Request
 
+from coterie.api.descriptors import read_passed_file
 from coterie.api.problems import RequestRejected
+from coterie.client.calls.connection import DESCRIPTOR_HEADER
 from coterie_protocols.errors import NotFound, TryLater
 
 PENDING_MAX = 1024
@@ -88,7 +91,7 @@ class Uploads:
     async def _write(self, path: Path, chunks: AsyncIterator[bytes]) -> int:
         size = 0
         with _create_private_file(path) as file:
-            while (chunk := await _read_chunk(chunks)) is not None:
+            async for chunk in chunks:
                 size += len(chunk)
                 if size > self._bytes_max:
                     raise RequestRejected(
@@ -107,10 +110,15 @@ def _create_private_file(path: Path) -> IO[bytes]:
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb", buffering=0)
 
 
-async def read_with_timeout(chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
-    """Yield the chunks of an upload. Raise RequestRejected if the upload stalls."""
-    while (chunk := await _read_chunk(chunks)) is not None:
-        yield chunk
+def open_body(request: Request) -> aclosing[AsyncGenerator[bytes]]:
+    """Return the chunks of an upload, which raise RequestRejected if it stalls."""
+    return aclosing(read_passed_file() if DESCRIPTOR_HEADER in request.headers else _read_with_timeout(request))
+
+
+async def _read_with_timeout(request: Request) -> AsyncGenerator[bytes]:
+    async with aclosing(request.stream()) as chunks:
+        while (chunk := await _read_chunk(chunks)) is not None:
+            yield chunk
 
 
 async def _read_chunk(chunks: AsyncIterator[bytes]) -> bytes | None:

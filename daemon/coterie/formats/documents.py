@@ -421,6 +421,7 @@ class CopiesDocument(TypedDict):
 class HealthDocument(TypedDict):
     version: NotRequired[str]
     isolation: IsolationDocument | None
+    has_descriptor: NotRequired[bool]
     status: Literal["ok"]
     schema: Literal["coterie.health/1"]
 

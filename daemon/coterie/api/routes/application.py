@@ -1,7 +1,6 @@
 """The FastAPI application and its core routes, which translate between HTTP and the `Daemon` protocol."""
 
 import os
-from contextlib import aclosing
 from functools import cache, partial
 from typing import Annotated, Any, cast
 
@@ -15,6 +14,7 @@ from starlette.responses import Response
 
 from coterie.api import bodies
 from coterie.api.bodies import DOCUMENT_BYTES_MAX
+from coterie.api.descriptors import discard_descriptor
 from coterie.api.events import open_event_stream
 from coterie.api.guard import RequestGuard
 from coterie.api.problems import MEDIA_TYPE, build_http_problem, encode_problem, format_validation_errors
@@ -44,7 +44,7 @@ from coterie.api.routes.triggers import add_trigger_routes
 from coterie.api.routing import DASHBOARD, LINK, READER, WRITER, Api, Routes
 from coterie.api.services import ApiServices
 from coterie.api.streams import EVENT_STREAM, StreamResponse
-from coterie.api.uploads import Uploads
+from coterie.api.uploads import Uploads, open_body
 from coterie.cluster import status_views, views
 from coterie.cluster.diagnosis.internals import ClockLogView, RankingView
 from coterie.cluster.health_checks import HealthChecks
@@ -204,7 +204,7 @@ def _add_query_routes(routes: Routes, daemon: Daemon, version: str) -> None:
     @routes.get("/v1/health", DASHBOARD)
     async def health() -> Health:
         """Check that the daemon is serving requests."""
-        return Health(version, daemon.isolation)
+        return Health(version, daemon.isolation, has_descriptor=discard_descriptor())
 
     @routes.get("/metrics")
     async def metrics() -> PlainTextResponse:
@@ -216,7 +216,7 @@ def _add_action_routes(routes: Routes, daemon: Daemon, uploads: Uploads) -> None
     @routes.post(SOURCES_PATH, streams_body=True, status=201)
     async def upload(request: Request) -> Source:
         """Upload a source tree as a tar file, for use in one submission."""
-        async with aclosing(request.stream()) as chunks:
+        async with open_body(request) as chunks:
             name, size = await uploads.receive(chunks)
         return Source(name, size)
 

@@ -1,7 +1,7 @@
 """The routes for `coterie blob`, which store and retrieve files by CID."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, asynccontextmanager
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Annotated, Final, Literal
 
@@ -10,7 +10,7 @@ from pydantic import Field
 
 from coterie.api.routing import Routes
 from coterie.api.streams import StreamResponse
-from coterie.api.uploads import read_with_timeout
+from coterie.api.uploads import open_body
 from coterie.client.calls.connection import SIZE_HEADER
 from coterie.cluster.shared_blobs import SharedBlobs
 
@@ -37,7 +37,7 @@ def add_blob_routes(routes: Routes, blobs: SharedBlobs) -> None:
     @routes.post(BLOBS_PATH, streams_body=True, status=201)
     async def put(request: Request) -> BlobView:
         """Store the request body as a blob, and return its CID."""
-        async with aclosing(request.stream()) as request_stream, aclosing(read_with_timeout(request_stream)) as chunks:
+        async with open_body(request) as chunks:
             return BlobView(*await blobs.add(chunks))
 
     @routes.post(f"{BLOBS_PATH}/remove")

@@ -138,9 +138,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def upload(self, tar: Path) -> str:
         """Upload a source tree and return a single-use name to pass to `submit`."""
-        with tar.open("rb") as body:
-            headers = {"Content-Type": "application/x-tar", "Content-Length": str(tar.stat().st_size)}
-            response: SourceDocument = self._call("POST", "/v1/sources", body, headers, UPLOAD_TIMEOUT_S)
+        response: SourceDocument = self.post_file("/v1/sources", tar, UPLOAD_TIMEOUT_S, "application/x-tar")
         return response["source"]
 
     def send_source(self, tar: Path) -> dict[str, str]:
@@ -242,9 +240,7 @@ class Client(ExecutionCalls, TaskCalls):
 
     def put_blob(self, file: Path, route: str = "/v1/blobs") -> BlobDocument:
         """Store a file as a blob and return its description, including the CID."""
-        with file.open("rb") as body:
-            headers = {"Content-Type": "application/octet-stream", "Content-Length": str(file.stat().st_size)}
-            return self._call("POST", route, body, headers, BLOB_TIMEOUT_S)
+        return self.post_file(route, file, BLOB_TIMEOUT_S)
 
     @contextmanager
     def blob(self, cid: str, source: str | None) -> Generator[tuple[int, Iterator[bytes]]]:

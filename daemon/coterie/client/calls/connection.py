@@ -8,13 +8,14 @@ import socket
 import stat
 import sys
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from struct import pack
 from time import monotonic
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, cast
 from urllib.parse import quote, unquote, urlencode
 
+from coterie.system.descriptors import CONTROL_BYTES, decode_descriptor, encode_descriptor
 from coterie.system.locations import (
     JOB_SOCKET_VARIABLE,
     JOB_TOKEN_VARIABLE,
@@ -40,6 +41,9 @@ TIMEOUT_S_MIN = 0.001  # 0 would make the socket non-blocking
 RESPONSE_BYTES_MAX = 64 * 1024 * 1024
 CHUNK_BYTES = 64 * 1024
 SIZE_HEADER = "coterie-blob-bytes"
+DESCRIPTOR_HEADER = "coterie-descriptor"
+"""See `coterie.api.descriptors`."""
+FILE_CHUNK_BYTES = 1024 * 1024
 OLDEST_DAEMON = (0, 7)
 """The oldest release whose responses a client can read."""
 RESTART_HINT = "restart it with this release: `coterie down` and `coterie up -d`, or `coterie service install`"
@@ -97,7 +101,15 @@ class StreamEnded(TryLater):
     """A stream was interrupted because the daemon stopped or is overloaded."""
 
 
+class _Descriptor(NamedTuple):
+    """Takes the place of a request's body."""
+
+    number: int
+
+
 class _Response(http.client.HTTPResponse):
+    passed_file: io.FileIO | None = None
+    """Takes the place of the body."""
     channel: socket.socket | None = None  # for changing the timeout while reading
 
     def __init__(self, sock: socket.socket, *args: Any, **kwargs: Any) -> None:
@@ -111,6 +123,20 @@ class _UnixConnection(http.client.HTTPConnection):
     def __init__(self, path: Path, timeout_s: float) -> None:
         super().__init__("localhost", timeout=timeout_s, blocksize=CHUNK_BYTES)
         self._path = path
+        self.descriptor: int | None = None
+        """It is sent with the next bytes."""
+
+    def send(self, data: Any) -> None:
+        if self.descriptor is not None:
+            data = data[self.sock.sendmsg([data], encode_descriptor(self.descriptor)) :]
+            self.descriptor = None
+        super().send(data)
+
+    def receive_file(self) -> io.FileIO | None:
+        """Return the file that accompanies the response. Reading the response would discard it."""
+        _, control, _, _ = self.sock.recvmsg(1, CONTROL_BYTES, socket.MSG_PEEK | socket.MSG_CMSG_CLOEXEC)
+        descriptor = decode_descriptor(control)
+        return None if descriptor is None else io.FileIO(descriptor)
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -139,6 +165,8 @@ class Connection:
         """Whether this process is a job step, which may only submit worker tasks and read those of its run."""
         self.checks_release = False
         """Whether the next request must first make sure that the daemon is not older than OLDEST_DAEMON."""
+        self.passes_descriptors = False
+        """Whether that check has shown that descriptors reach the daemon."""
         self.away_since: float | None = None
         """The monotonic time since which a `WaitingClient` has been waiting for the daemon, if it is."""
         token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
@@ -185,6 +213,16 @@ class Connection:
         return self._call(
             "POST", add_query(path, query), chunks, {"Content-Type": "application/octet-stream"}, timeout_s
         )
+
+    def post_file(self, path: str, file: Path, timeout_s: float, media_type: str = "application/octet-stream") -> Any:
+        """Like `post`, with the content of a file. Raise OSError."""
+        with file.open("rb") as body:
+            headers = {"Content-Type": media_type}
+            if self.passes_descriptors:
+                headers[DESCRIPTOR_HEADER] = "body"
+                return self._call("POST", path, _Descriptor(body.fileno()), headers, timeout_s)
+            headers["Content-Length"] = str(os.fstat(body.fileno()).st_size)
+            return self._call("POST", path, body, headers, timeout_s)
 
     def get_stream(self, path: str, timeout_s: float, query: Mapping[str, object]) -> Generator[bytes]:
         """Like `get`, for a response of any size."""
@@ -241,23 +279,28 @@ class Connection:
 
     def _stream(self, target: str, timeout_s: float) -> Generator[bytes]:
         """Stream a response body. `timeout_s` applies to each chunk."""
-        with self._request("GET", target, timeout_s=timeout_s) as response:
+        headers = {DESCRIPTOR_HEADER: "accepted"} if self.passes_descriptors else None
+        with self._request("GET", target, None, headers, timeout_s) as response:
             yield from iter_chunks(response)
 
     def _check_release(self, timeout_s: float) -> None:
         """Raise DaemonTooOld before a request that the daemon could misread, or answer with missing fields."""
         try:
             # Before 0.8.0, only the status has the version. It is slower, and unavailable until admission.
-            version = self._fetch_version("/v1/health", timeout_s) or self._fetch_version("/v1/status", timeout_s)
+            health = self._probe("/v1/health", timeout_s)
+            version = str(health.get("version") or self._probe("/v1/status", timeout_s).get("version", ""))
         except RequestRejected:
             return  # the caller's own request reports the reason
         if tuple(map(int, version.split(".")[:2])) < OLDEST_DAEMON:
             raise DaemonTooOld(f"the daemon runs release {version}, which is too old for this client", self.remote)
         self.checks_release = False
+        self.passes_descriptors = bool(health.get("has_descriptor"))
 
-    def _fetch_version(self, route: str, timeout_s: float) -> str:
-        with self._send("GET", route, None, None, timeout_s) as response:
-            return str(_read_document(response).get("version", ""))
+    def _probe(self, route: str, timeout_s: float) -> Document:
+        with open(os.devnull, "rb") as file:
+            body = None if self.remote else _Descriptor(file.fileno())
+            with self._send("GET", route, body, None, timeout_s) as response:
+                return _read_document(response)
 
     def _build_unreachable_error(self, error: OSError) -> DaemonNotRunning:
         if self.is_job_socket:
@@ -346,12 +389,12 @@ class Connection:
             except OSError as error:
                 raise self._explain_by_ssh() or self._build_unreachable_error(error) from None
             try:
-                response = _exchange(connection, method, target, body, {**self._credentials, **(headers or {})})
-                if warning := response.headers.get("Coterie-Warning"):
-                    self.on_warning(unquote(warning))
-                if response.status >= 400:
-                    raise RequestRejected(_read_document(response))
-                yield response
+                with _exchange(connection, method, target, body, {**self._credentials, **(headers or {})}) as response:
+                    if warning := response.headers.get("Coterie-Warning"):
+                        self.on_warning(unquote(warning))
+                    if response.status >= 400:
+                        raise RequestRejected(_read_document(response))
+                    yield response
             except TimeoutError:
                 raise
             except (http.client.HTTPException, ConnectionError) as error:
@@ -361,15 +404,23 @@ class Connection:
                 ) from None
 
 
+@contextmanager
 def _exchange(
     connection: _UnixConnection, method: str, target: str, body: Any, headers: Mapping[str, str]
-) -> _Response:
-    try:
+) -> Generator[_Response]:
+    if isinstance(body, _Descriptor):
+        connection.descriptor = body.number
+        body = None
+    # The daemon rejects an oversized body before reading all of it. Its response contains the reason.
+    with suppress(BrokenPipeError, ConnectionResetError):
         connection.request(method, target, body, dict(headers))
-    except (BrokenPipeError, ConnectionResetError):
-        # The daemon rejects an oversized body before reading all of it. Its response contains the reason.
-        return cast("_Response", connection.getresponse())
-    return cast("_Response", connection.getresponse())
+    file = connection.receive_file() if DESCRIPTOR_HEADER in headers else None
+    with file or nullcontext():
+        response = cast("_Response", connection.getresponse())
+        if file is None and DESCRIPTOR_HEADER in response.headers:
+            raise UserError("cannot receive a file from the daemon", "raise the limit of open files: ulimit -n")
+        response.passed_file = file
+        yield response
 
 
 def _format_access_hint(path: Path) -> str:
@@ -407,8 +458,10 @@ def _read_body(response: http.client.HTTPResponse) -> bytes:
     return raw
 
 
-def iter_chunks(response: http.client.HTTPResponse) -> Iterator[bytes]:
+def iter_chunks(response: _Response) -> Iterator[bytes]:
     """Yield the response body in chunks as they arrive."""
+    while response.passed_file and (chunk := response.passed_file.read(FILE_CHUNK_BYTES)):
+        yield chunk
     while chunk := response.read1(CHUNK_BYTES):  # raises IncompleteRead if a chunked body is interrupted
         yield chunk
     if response.length:  # a body with a Content-Length just ends

@@ -28,6 +28,7 @@ class WaitingClient(Client):
     def __init__(self, client: Client, on_wait: Callable[[str], None]) -> None:
         super().__init__(client.path, client._tried)
         self.on_warning = client.on_warning
+        self.passes_descriptors = client.passes_descriptors
         self._direct = client
         self._on_wait = on_wait
         self._lock = threading.Lock()

@@ -70,6 +70,10 @@ class RunBlobs:
             async for chunk in chunks:
                 yield chunk
 
+    async def locate(self, blob: Cid, run: RunId, sources: Sequence[PeerId]) -> Path | None:
+        """Fetch a blob and return its file, or None if the disk is full. Raise UserError."""
+        return await self.blobs.materialize(blob) if await self._fetch_if_room(blob, run, sources) else None
+
     async def _fetch_if_room(self, blob: Cid, run: RunId, sources: Sequence[PeerId]) -> bool:
         if not self.blobs.has(blob) and not self.files.has_room():
             return False

@@ -1,6 +1,5 @@
 """The routes of `coterie exec`. Its runs are submitted and read like any others."""
 
-from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
@@ -9,7 +8,7 @@ from typing import Annotated, Literal
 from fastapi import Query, Request
 
 from coterie.api.routes.blobs import BlobView
-from coterie.api.uploads import read_with_timeout
+from coterie.api.uploads import open_body
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
 from coterie.cluster.retention.eviction import DAY_MS
@@ -141,7 +140,7 @@ def install(host: FeatureHost) -> None:
             f"the files of one job exceed {format_binary_size(bytes_max)}",
             "use a volume, or increase blob_bytes_max on every machine",
         )
-        async with aclosing(request.stream()) as stream, aclosing(read_with_timeout(stream)) as chunks:
+        async with open_body(request) as chunks:
             return BlobView(*await store_upload(chunks, host.blobs, host.settings.data_dir, bytes_max, too_large))
 
     @routes.post("/v1/exec/{run}/copies", tags=["exec"])

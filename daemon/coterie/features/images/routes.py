@@ -1,6 +1,5 @@
 """The routes for `coterie image`."""
 
-from contextlib import aclosing
 from typing import Annotated, Literal
 
 from fastapi import Request
@@ -9,7 +8,7 @@ from pydantic import Field
 from coterie.api import bodies
 from coterie.api.routes.blobs import BlobView
 from coterie.api.routing import Routes
-from coterie.api.uploads import read_with_timeout
+from coterie.api.uploads import open_body
 from coterie.features.images.manifest import Layers, Manifest, Variables
 from coterie.features.images.service import ImageService, ImagesView
 from coterie.formats.request_fields import ShortString
@@ -47,7 +46,7 @@ def add_image_routes(routes: Routes, images: ImageService) -> None:
     @routes.post("/v1/images/layers", streams_body=True, status=201, tags=["images"])
     async def add_image_layer(request: Request) -> BlobView:
         """Store the request body, a gzipped layer of an image, and return its CID."""
-        async with aclosing(request.stream()) as stream, aclosing(read_with_timeout(stream)) as chunks:
+        async with open_body(request) as chunks:
             return BlobView(*await images.add_layer(chunks))
 
     @routes.post("/v1/images", tags=["images"])

@@ -7,10 +7,12 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from fastapi import Path as PathParameter
+from starlette.requests import Request
 from starlette.responses import Response
 
 from coterie.actions.runner.built_in.action import ActionCall
 from coterie.actions.runner.jobs.feature_actions import RunningJob
+from coterie.api.descriptors import accepts_descriptor, respond_with_descriptor
 from coterie.api.routing import DASHBOARD
 from coterie.api.streams import StreamResponse
 from coterie.cluster.repair.exchange import RepairClient
@@ -116,10 +118,13 @@ def _add_routes(host: FeatureHost, reader: ResultReader) -> None:
         return Response(page, media_type=_BYTES)
 
     @routes.get("/v1/lists/{run}/{job}/blobs/{cid}", media_type=_BYTES, tags=["exec"])
-    async def read_list_blob(run: str, job: str, cid: str) -> StreamResponse:
+    async def read_list_blob(run: str, job: str, cid: str, request: Request) -> Response:
         """Download a blob that a result of a list names, fetching it from another machine if necessary."""
-        chunks = reader.read_blob(_get_list(host.node, run, job), parse_user_cid(cid))
-        return StreamResponse(partial(aclosing, chunks), _BYTES)
+        list_run = _get_list(host.node, run, job)
+        blob = parse_user_cid(cid)
+        if accepts_descriptor(request) and (path := await reader.locate(list_run, blob)):
+            return respond_with_descriptor(path, _BYTES)
+        return StreamResponse(partial(aclosing, reader.read_blob(list_run, blob)), _BYTES)
 
     def open_downloads(run: str, job: str) -> ListDownloads:
         return ListDownloads(reader, _get_list(host.node, run, job), job, host.settings.data_dir)

@@ -197,6 +197,13 @@ class ResultReader:
         except TryLater as error:
             raise _explain_missing(self.journals.node, run, error) from None
 
+    async def locate(self, run: Run, blob: Cid) -> Path | None:
+        """Return None if this machine has no space for the blob."""
+        try:
+            return await self.journals.run_blobs.locate(blob, run.id, list_workers(run))
+        except TryLater as error:
+            raise _explain_missing(self.journals.node, run, error) from None
+
     async def fetch(self, run: Run, blob: Cid) -> None:
         try:
             await self.journals.run_blobs.fetch(blob, run.id, list_workers(run))

@@ -9,7 +9,7 @@ from fastapi import Depends, Query, Request
 
 from coterie.api.routing import Routes
 from coterie.api.streams import StreamResponse
-from coterie.api.uploads import read_with_timeout
+from coterie.api.uploads import open_body
 from coterie.cluster.named_state_views import NamedStatesView, NamedStateView, StateProblemsView
 from coterie.features.state.named.name_claims import NameClaimRequest, NameClaims, NameClaimView
 from coterie.features.state.named.service import NamedService, Selection
@@ -79,7 +79,7 @@ def add_change_routes(routes: Routes, service: NamedService) -> None:
     ) -> NamedStateView:
         """Make the blocks in the request body the current version of a named state."""
         address = service.resolve(selection)
-        async with aclosing(request.stream()) as stream, aclosing(read_with_timeout(stream)) as chunks:
+        async with open_body(request) as chunks:
             await service.upload(address, chunks, files, size, only_if_new)
         return await service.describe(address)
 
