@@ -46,6 +46,9 @@ class MemoryFiles:
     async def verify(self, cid: Cid) -> bool:
         return self.has(cid)
 
+    async def release_cache(self, cid: Cid) -> None:
+        """Do nothing: these blobs have no page cache."""
+
     def list_cids(self) -> list[Cid]:
         return list(self._blobs)
 

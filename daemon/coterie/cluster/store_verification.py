@@ -88,6 +88,7 @@ async def verify_blobs(blobs: Blobs, fetcher: BlobFetcher) -> tuple[int, tuple[s
     cids, problems = await trio.to_thread.run_sync(blobs.list_cids), list[str]()
     for cid in cids:
         await trio.lowlevel.checkpoint()
+        await blobs.release_cache(cid)
         if blobs.has(cid) and not await blobs.verify(cid):
             try:
                 await fetcher.require((cid,), ())

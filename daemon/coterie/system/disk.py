@@ -124,7 +124,7 @@ def measure_headroom(directory: Path, reserves: float) -> int:
     return disk.f_bavail * disk.f_frsize - int(reserves * _compute_reserve(disk))
 
 
-def write_with_reserve(file: int, data: bytes) -> None:
+def write_with_reserve(file: int, data: bytes | memoryview) -> None:
     """Write all of `data`, unless that would use the disk space reserved for the event store.
 
     The reserve is RESERVED_BYTES_MAX, or 1/16 of a small disk. Raise OSError on failure.

@@ -23,6 +23,8 @@ class BlobRequest:
     length: int | None = None
     is_unverified: bool = False
     """Whether the server may skip its own verification. The client tells it if the blob turns out to be wrong."""
+    is_tree_head: bool = False
+    """Whether `length` applies only to a source tree, so that any other blob needs no second request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +82,9 @@ def encode_request(request: Request) -> bytes:
             offset_field = {"offset": request.offset} if request.offset else {}
             length_field = {} if request.length is None else {"length": request.length}
             unverified_field = {"unverified": True} if request.is_unverified else {}
-            return encode({"kind": "blob", "cid": request.blob, **offset_field, **length_field, **unverified_field})
+            head_field = {"tree_head": True} if request.is_tree_head else {}
+            optional_fields = {**offset_field, **length_field, **unverified_field, **head_field}
+            return encode({"kind": "blob", "cid": request.blob, **optional_fields})
         case ChunkListRequest():
             return encode({"kind": "chunks", "cid": request.blob})
         case AwaitRequest():
@@ -119,7 +123,9 @@ def decode_request_untrusted(data: bytes) -> Request:
             offset = fields.integer("offset", 0, SEQ_MAX) if fields.has("offset") else 0
             length = fields.integer("length", 1, SEQ_MAX) if fields.has("length") else None
             is_unverified = fields.has("unverified") and fields.flag("unverified")
-            return BlobRequest(blob_cid_from_text_untrusted(fields.raw("cid")), offset, length, is_unverified)
+            is_tree_head = fields.has("tree_head") and fields.flag("tree_head")
+            blob = blob_cid_from_text_untrusted(fields.raw("cid"))
+            return BlobRequest(blob, offset, length, is_unverified, is_tree_head)
         case "chunks":
             return ChunkListRequest(blob_cid_from_text_untrusted(fields.raw("cid")))
         case "await":

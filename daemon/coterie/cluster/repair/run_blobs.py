@@ -85,10 +85,16 @@ class RunBlobs:
         return True
 
     async def copy(self, blob: Cid, run: RunId) -> bool:
-        """Give one other member a copy of a local blob, and return whether one has stored and attached it."""
+        """Give one other member a copy of a local blob, and return whether one has stored and attached it.
+
+        The local copy then leaves the page cache, so that the next blob reuses its memory.
+        """
         known_run = self._get_run(run)
         file = self._describe(blob, known_run)
-        return await self.repairer.client.copy(file, self._rank_receivers(file, known_run))
+        is_copied = await self.repairer.client.copy(file, self._rank_receivers(file, known_run))
+        if is_copied:
+            await self.blobs.release_cache(blob)
+        return is_copied
 
     async def find_missing(self, blobs: Sequence[Cid]) -> set[Cid]:
         """Return the blobs that neither this machine nor any member that answers stores."""

@@ -69,6 +69,10 @@ class Blobs(Protocol):
         """Like `has`, but also check the content against the CID, and delete the blob if it is damaged."""
         ...
 
+    async def release_cache(self, cid: Cid) -> None:
+        """Remove a blob from the page cache after its last expected use. The next `verify` reads it from the disk."""
+        ...
+
     def get_path(self, cid: Cid) -> Path:
         """Return the path of a file with the blob's content. Raise KeyError if the blob is not stored."""
         ...
@@ -94,7 +98,7 @@ class Blobs(Protocol):
         ...
 
     def put_file(self, path: Path) -> Cid:
-        """Store a file durably, using constant memory, and return its CID."""
+        """Store a file durably, using constant memory, and return its CID. `path` can be `/proc/self/fd/N`."""
         ...
 
     def put_range(self, content: FileRange) -> Cid:
@@ -142,6 +146,10 @@ class SourceChunks(Protocol):
 
     def is_tree(self, head: bytes) -> bool:
         """Return whether a blob that starts with `head` is a source tree. No other blob has a chunk list."""
+        ...
+
+    async def has_tree(self, cid: Cid) -> bool:
+        """Return whether a blob is a stored source tree that is large enough to have a chunk list."""
         ...
 
     async def list_chunks(self, cid: Cid) -> bytes | None:

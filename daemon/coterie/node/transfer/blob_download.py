@@ -29,7 +29,7 @@ from coterie_protocols.sync.requests import (
 RESUME_DELAYS_S: Final = (0.5, 1.0, 2.0, 4.0)
 """The delays before returning to a peer whose transfer was interrupted. Any progress restarts the sequence."""
 HEAD_BYTES: Final = 128 * 1024
-"""How much is requested before the chunk list, so that a small blob takes only one round trip."""
+"""How much of a source tree is requested before its chunk list, so that a small one takes only one round trip."""
 COPY_BYTES_MAX: Final = 1024 * 1024
 """How many stored bytes are read at once."""
 COPIES_PER_REQUEST_MAX: Final = 64
@@ -161,12 +161,13 @@ class BlobDownload:
         if self._source_chunks is not None:
             is_first_request = not self.position
             if is_first_request:
-                request, head = BlobRequest(self.cid, 0, HEAD_BYTES, is_unverified=True), bytearray()
+                request = BlobRequest(self.cid, 0, HEAD_BYTES, is_unverified=True, is_tree_head=True)
+                head = bytearray()
                 async with self._network.fetch(peer, encode_request(request)) as chunks:
                     async for chunk in chunks:
                         head += chunk[: HEAD_BYTES - len(head)]
                         yield self._count(peer, chunk)
-                if self.position != HEAD_BYTES:  # the blob is small, or an older peer has ignored the length
+                if self.position != HEAD_BYTES:  # the peer has sent the whole blob
                     return
                 if not self._source_chunks.is_tree(bytes(head)):
                     self._plans[peer] = ()

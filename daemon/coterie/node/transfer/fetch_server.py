@@ -84,7 +84,7 @@ def create_fetch_handler(
                 needs_verification = not is_resumed and not request.is_unverified
                 if not (await blobs.verify(request.blob) if needs_verification else blobs.has(request.blob)):
                     raise BadMessage("blob not found")
-                ranges = [(request.offset, request.length or maxsize)]
+                ranges = [(request.offset, await _decide_length(request, source_chunks))]
                 is_probe = is_resumed and request.length is not None
                 async with aclosing(
                     _read_ranges(blobs, request.blob, ranges, None if is_probe else progress)
@@ -113,6 +113,13 @@ def create_fetch_handler(
                 assert_never(request)
 
     return serve
+
+
+async def _decide_length(request: BlobRequest, source_chunks: SourceChunks | None) -> int:
+    """Return the maximum length of the response."""
+    if request.is_tree_head and (source_chunks is None or not await source_chunks.has_tree(request.blob)):
+        return maxsize
+    return request.length or maxsize
 
 
 def create_log_finder(runs: RunQueries) -> FindLogBlob:

@@ -120,7 +120,7 @@ async def test_any_series_retains_a_shared_blob(holder: Holder) -> None:
 async def test_a_blob_counts_against_a_quota_and_as_an_artifact(holder: Holder) -> None:
     async with holder.member.start():
         run = await holder.submit()
-        await holder.store(run, bytes(QUOTA_BYTES), OTHER)
+        await holder.store(run, b"x" * QUOTA_BYTES, OTHER)
         with pytest.raises(QuotaExceeded):
             await holder.store(run, b"one more", OTHER)
         kinds = {part.name for part in (await holder.disk.measure_usage()).parts}

@@ -163,7 +163,7 @@ async def test_the_largest_blob_is_evicted_when_over_quota(
 ) -> None:
     async with harness.node.peer_harness.start():
         await harness.run()
-        large, empty = harness.node.blobs.put(os.urandom(200_000)), harness.node.blobs.put(bytes(900_000))
+        large, empty = harness.node.blobs.put(os.urandom(200_000)), harness.node.blobs.put(b"x" * 900_000)
         harness.limits = RetentionLimits(None, 150_000)
         await harness.collect(days=0.5)
         assert large not in harness.list_blobs()
@@ -241,7 +241,7 @@ async def test_configured_limits_also_apply_to_legacy_data(
 async def test_space_can_be_freed_before_files_expire(harness: RetentionHarness, autojump_clock: MockClock) -> None:
     async with harness.node.peer_harness.start():
         await harness.run()
-        large = harness.node.blobs.put(bytes(200_000))
+        large = harness.node.blobs.put(b"x" * 200_000)
         assert (await harness.disk.free(1, dry_run=False)).gone == ()
         harness.days = 2 * GRACE_PERIOD_MS / DAY_MS
         (eviction,) = (await harness.disk.free(1, dry_run=False)).gone

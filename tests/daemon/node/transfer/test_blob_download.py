@@ -76,6 +76,7 @@ class Member:
         self._serve = create_fetch_handler(self.blobs, MemoryFiles(), source_chunks=StoredSourceChunks(self.blobs))
         self.sent_bytes, self.bytes_max = 0, 2**30
         self.is_old_release = False
+        self.knows_tree_head = True
         self.awaited: list[Cid] = []
         self.alter: Callable[[object, bytes], bytes] = lambda request, data: data
 
@@ -86,6 +87,8 @@ class Member:
             if not isinstance(request, BlobRequest):
                 raise Unreachable("unknown kind")
             request = replace(request, length=None, is_unverified=False)
+        if isinstance(request, BlobRequest) and not self.knows_tree_head:
+            request = replace(request, is_tree_head=False)
         try:
             async with self._serve(ME, encode_request(request)) as chunks:
                 async for chunk in chunks:
@@ -246,7 +249,13 @@ async def test_callers_that_share_a_transfer_do_not_hash_it_again(
     assert True not in verified
 
 
+async def test_blob_that_is_not_a_source_tree_takes_one_request(harness: Harness) -> None:
+    await harness.fetch(FILES["pack"])
+    assert harness.network.fetches == [FIRST]
+
+
 async def test_chunk_list_is_requested_only_for_a_source_tree(harness: Harness) -> None:
+    harness.first.knows_tree_head = False
     await harness.fetch(FILES["pack"])
     assert harness.network.fetches == [FIRST, FIRST]  # the head and the rest
 

@@ -27,11 +27,12 @@ import trio
 from coterie.node.ports.blobs import BlobRemoval, StoredBlob
 from coterie.node.store.blobs.attachments.store import AttachmentStore
 from coterie.node.store.blobs.blob_database import BlobDatabase
+from coterie.node.store.blobs.blob_writer import append_sparse
 from coterie.node.store.blobs.compressed_blobs import HEAD_BYTES, CompressedBlobs, is_worth_compressing
 from coterie.node.store.blobs.file_blobs import FileBlobs, matches_cid
 from coterie.node.store.blobs.reserve_file import allocate_reserve, release_reserve
 from coterie.node.store.errors import ATTACHMENTS_FILE, BLOB_DATABASE_FILE, StoreFailed
-from coterie.system.disk import is_disk_full, translate_disk_errors, write_with_reserve
+from coterie.system.disk import is_disk_full, translate_disk_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 
@@ -137,7 +138,7 @@ class BlobStore(FileBlobs):
             self._open_temp_file() as (file, name),
         ):
             while chunk := compressed.read(_CHUNK_BYTES):
-                write_with_reserve(file, chunk)
+                append_sparse(file, chunk)
             self._commit(file, name, cid)
 
     # -- eviction -----------------------------------------------------------------------------------------------------

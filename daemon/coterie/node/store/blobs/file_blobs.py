@@ -5,11 +5,13 @@ damage it later. A damaged blob is deleted when it is noticed, so that a peer or
 """
 
 import errno
+import fcntl
 import os
 import secrets
+import stat
 import tempfile
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
@@ -18,11 +20,13 @@ from typing import BinaryIO, Final
 import trio
 
 from coterie.node.ports.blobs import BlobRemoval, BlobTooLarge
+from coterie.node.store.blobs.blob_writer import BlobWriter
 from coterie.node.store.blobs.partial_files import SUFFIX, PartialFiles
-from coterie.system.disk import translate_disk_errors, write_with_reserve
+from coterie.node.store.blobs.verified_files import VerifiedFiles, set_exact_time
+from coterie.system.disk import translate_disk_errors
 from coterie.system.file_range import FileRange
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage
+from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.formats.unixfs import LEAF_BYTES, CidHasher, UnixfsHasher, create_hasher_for
 
 _CID_CHARS = 59
@@ -31,6 +35,7 @@ INCOMING = "incoming"
 
 INLINE_HASH_BYTES_MAX: Final = 1024 * 1024
 """Files up to this size are hashed on the event loop, within a millisecond. Larger ones are hashed in a thread."""
+_DESCRIPTORS: Final = Path("/proc/self/fd")
 
 
 class FileBlobs:
@@ -44,6 +49,7 @@ class FileBlobs:
         self._directory = directory
         self._incoming = directory / INCOMING
         self._partial_files = PartialFiles(self._incoming)
+        self._verified = VerifiedFiles()
         self._blob_bytes_max = blob_bytes_max
         with translate_disk_errors(directory):
             self._incoming.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -63,8 +69,13 @@ class FileBlobs:
         return self._touch(cid)
 
     async def verify(self, cid: Cid) -> bool:
-        """Like `has`, but also check the content against the CID, and delete the blob if it is damaged."""
+        """Like `has`, but also check the content against the CID, and delete the blob if it is damaged.
+
+        A large blob that has just been hashed is not read again. See `verified_files.py`.
+        """
         with suppress(KeyError, OSError):  # `verify_sync` handles a blob that has vanished or is unreadable
+            if self._verified.has(self._get_blob_path(cid)):
+                return True
             if self.get_size(cid) > INLINE_HASH_BYTES_MAX:
                 return await trio.to_thread.run_sync(self.verify_sync, cid)
         return self.verify_sync(cid)
@@ -76,7 +87,9 @@ class FileBlobs:
     def _verify_file(self, cid: Cid) -> bool:
         path = self._get_blob_path(cid)
         try:
+            status = path.stat()  # before the hash, so that a concurrent change invalidates the record
             if matches_cid(cid, lambda: path.open("rb")):
+                self._record_verified(path, status)
                 return True
         except FileNotFoundError:
             return False
@@ -84,6 +97,18 @@ class FileBlobs:
             path.unlink(missing_ok=True)
         self._report_damage(cid)
         return False
+
+    def _record_verified(self, path: Path, status: os.stat_result) -> None:
+        if status.st_size > INLINE_HASH_BYTES_MAX:
+            self._verified.add(path, status)
+
+    async def release_cache(self, cid: Cid) -> None:
+        """Remove a large blob from the page cache, if it is stored. The next `verify` reads it from the disk."""
+        path = self._get_blob_path(cid)
+        self._verified.discard(path)
+        with suppress(FileNotFoundError):
+            if _get_file_size(path) > INLINE_HASH_BYTES_MAX:
+                await trio.to_thread.run_sync(_release_pages, path)
 
     def _report_damage(self, cid: Cid) -> None:
         """Called after a damaged copy has been deleted."""
@@ -139,8 +164,12 @@ class FileBlobs:
         return self._put(iter((data,)), "the data")
 
     def put_file(self, path: Path) -> Cid:
-        """Store a file's content durably, using constant memory. Raise UserError if it exceeds the size limit."""
-        return self._put(_read_chunks(path), str(path))
+        """Store a file's content durably, using constant memory. Raise UserError if it exceeds the size limit.
+
+        `path` can be `/proc/self/fd/N` for a regular file that is open for reading.
+        """
+        with closing(_read_chunks(path)) as chunks:
+            return self._put(chunks, str(path))
 
     def put_range(self, content: FileRange) -> Cid:
         """Like `put_file`, for a part of an open file."""
@@ -167,19 +196,20 @@ class FileBlobs:
         with self._partial_files.open(cid, offset) as (file, name):
             if offset:
                 await trio.to_thread.run_sync(self._hash_file, name, hasher)
-            size = await self._write_stream(chunks, file, hasher, offset)
+            writer = BlobWriter(file, hasher, offset)
+            await self._write_stream(chunks, writer)
             if hasher.cid() != cid:
-                raise BadMessage(f"the {size} bytes received do not hash to {cid}")
-            await trio.to_thread.run_sync(self._commit_unless_stored, file, name, cid)
+                raise BadMessage(f"the {writer.size} bytes received do not hash to {cid}")
+            await trio.to_thread.run_sync(self._commit_written, file, name, cid)
             name.unlink(missing_ok=True)
 
     async def add(self, chunks: AsyncIterator[bytes]) -> Cid:
         """Store a stream and return its CID. Raise BadMessage if it exceeds the size limit."""
         hasher = UnixfsHasher()
         with self._open_temp_file() as (file, name):
-            await self._write_stream(chunks, file, hasher, 0)
+            await self._write_stream(chunks, BlobWriter(file, hasher))
             cid = hasher.cid()
-            await trio.to_thread.run_sync(self._commit_unless_stored, file, name, cid)
+            await trio.to_thread.run_sync(self._commit_written, file, name, cid)
         return cid
 
     def _hash_file(self, path: Path, hasher: CidHasher) -> None:
@@ -188,25 +218,23 @@ class FileBlobs:
                 trio.from_thread.check_cancelled()
                 hasher.update(chunk)
 
-    async def _write_stream(self, chunks: AsyncIterator[bytes], file: int, hasher: CidHasher, size: int) -> int:
-        """Append the chunks to a file of `size` bytes, and return its new size."""
+    async def _write_stream(self, chunks: AsyncIterator[bytes], writer: BlobWriter) -> None:
         async for chunk in chunks:
-            size += len(chunk)
-            if size > self._blob_bytes_max:
+            if writer.size + len(chunk) > self._blob_bytes_max:
                 raise BadMessage(f"the blob is larger than {self._blob_bytes_max} bytes")
-            hasher.update(chunk)
             with translate_disk_errors(self._directory):
-                write_with_reserve(file, chunk)
-        return size
+                if len(chunk) >= INLINE_HASH_BYTES_MAX // 2:
+                    await trio.to_thread.run_sync(writer.write, chunk)
+                else:
+                    writer.write(chunk)
 
     def _put(self, chunks: Iterator[bytes], description: str) -> Cid:
-        hasher = UnixfsHasher()
         with translate_disk_errors(self._directory), self._open_temp_file() as (file, name):
+            writer = BlobWriter(file, UnixfsHasher())
             for chunk in self._limit_size(chunks, description):
-                hasher.update(chunk)
-                write_with_reserve(file, chunk)
-            cid = hasher.cid()
-            self._commit_unless_stored(file, name, cid)
+                writer.write(chunk)
+            cid = writer.hasher.cid()
+            self._commit_written(file, name, cid)
         return cid
 
     def _limit_size(self, chunks: Iterator[bytes], description: str) -> Iterator[bytes]:
@@ -231,7 +259,8 @@ class FileBlobs:
             for chunk in self._limit_size(iter(partial(file.read, LEAF_BYTES), b""), str(path)):
                 hasher.update(chunk)
             cid = hasher.cid()
-            self._commit_unless_stored(file.fileno(), name, cid)
+            if not self._has_intact_file(cid):
+                self._commit(file.fileno(), name, cid)
         return cid
 
     @contextmanager
@@ -257,14 +286,21 @@ class FileBlobs:
     def _touch(self, cid: Cid) -> bool:
         """Update the last-use time of the blob's file, and return whether the file exists."""
         try:
-            os.utime(self._get_blob_path(cid))
+            self._verified.touch(self._get_blob_path(cid))
         except FileNotFoundError:
             return False
         return True
 
-    def _commit_unless_stored(self, file: int, name: Path, cid: Cid) -> None:
-        if not (self._touch(cid) and self._verify_file(cid)):
+    def _commit_written(self, file: int, name: Path, cid: Cid) -> None:
+        """Commit a file that only this store has written, and whose content was hashed as it was written."""
+        if not self._has_intact_file(cid):
+            with translate_disk_errors(self._directory):
+                set_exact_time(file)
             self._commit(file, name, cid)
+            self._record_verified(self._get_blob_path(cid), os.fstat(file))
+
+    def _has_intact_file(self, cid: Cid) -> bool:
+        return self._touch(cid) and (self._verified.has(self._get_blob_path(cid)) or self._verify_file(cid))
 
     def _commit(self, file: int, name: Path, cid: Cid) -> None:
         blob_path = self._get_blob_path(cid)
@@ -305,10 +341,33 @@ def _get_file_size(path: Path) -> int:
     return path.stat().st_size
 
 
-def _read_chunks(path: Path) -> Iterator[bytes]:
+def _read_chunks(path: Path) -> Generator[bytes]:
+    if path.parent == _DESCRIPTORS:
+        yield from _read_descriptor(int(path.name))
+        return
     with path.open("rb") as file:
         while chunk := file.read(LEAF_BYTES):
             yield chunk
+
+
+def _read_descriptor(file: int) -> Iterator[bytes]:
+    """Read an open file from its start, without moving its offset.
+
+    Opening its path in /proc would check this user's permissions, not those of the process that passed the descriptor.
+    """
+    status = os.fstat(file)
+    if not stat.S_ISREG(status.st_mode) or not _is_open_for_reading(file):
+        raise UserError("cannot store the file: it is not a regular file that is open for reading")
+    return FileRange(file, 0, status.st_size).iter_chunks()
+
+
+def _is_open_for_reading(file: int) -> bool:
+    return not fcntl.fcntl(file, fcntl.F_GETFL) & (os.O_WRONLY | os.O_PATH)
+
+
+def _release_pages(path: Path) -> None:
+    with path.open("rb") as file:
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _sync_directory(directory: Path) -> None:

@@ -37,11 +37,12 @@ class PartialFiles:
         path = self._get_path(cid)
         assert path not in self._open_paths, "concurrent callers must share one download"
         with translate_disk_errors(self._directory):
-            file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
+            file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._open_paths.add(path)
         try:
             with translate_disk_errors(self._directory):
                 os.ftruncate(file, size)
+            os.lseek(file, size, os.SEEK_SET)
             yield file, path
         except (BadMessage, UserError):
             path.unlink(missing_ok=True)

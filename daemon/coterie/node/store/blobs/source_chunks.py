@@ -45,9 +45,13 @@ class StoredSourceChunks:
         """Return whether a blob that starts with `head` is a source tree."""
         return is_source_tree(head)
 
+    async def has_tree(self, cid: Cid) -> bool:
+        """Return whether a blob is a stored source tree that is large enough to have a chunk list."""
+        return await trio.to_thread.run_sync(self._is_large_tree, cid)
+
     async def list_chunks(self, cid: Cid) -> bytes | None:
         """Return the encoded chunk list of a large stored source tree, or None for any other blob."""
-        if not await trio.to_thread.run_sync(self._is_large_tree, cid):
+        if not await self.has_tree(cid):
             return None
         if (encoded := self._computed.get(cid)) is not None:
             return encoded
