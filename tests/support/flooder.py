@@ -37,6 +37,7 @@ DIAL_TIMEOUT_S: Final = 5.0
 PROTOCOLS: Final = (
     "/coterie/frames/1",
     "/coterie/fetch/1",
+    "/coterie/fetch/2",
     "/meshsub/1.1.0",
     "/ipfs/id/1.0.0",
     "/ipfs/id/push/1.0.0",

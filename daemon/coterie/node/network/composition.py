@@ -45,7 +45,7 @@ from coterie.node.network.discovery.membership_handshake import MembershipHandsh
 from coterie.node.network.host.gating import Trust
 from coterie.node.network.host.hardening import HostPolicy, make_host
 from coterie.node.network.host.inbound_streams import StreamDispatcher
-from coterie.node.network.messaging.fetches import FETCH_PROTOCOL, FetchProtocol
+from coterie.node.network.messaging.fetches import FETCH_PROTOCOLS, FetchProtocol
 from coterie.node.network.messaging.frames import FRAMES_PROTOCOL, FrameProtocol
 from coterie.node.network.messaging.gossip import Gossip
 from coterie.node.network.messaging.member_streams import STREAM_PROTOCOL, StreamProtocol
@@ -155,7 +155,8 @@ class Composition:
         self.connections.on_session = self._start_session
         self.swarm.register_notifee(self.connections)
         self._dispatcher.register(FRAMES_PROTOCOL, self._read_frames, "broken frame")
-        self._dispatcher.register(FETCH_PROTOCOL, self.fetches.handle_stream, "broken request")
+        for protocol in FETCH_PROTOCOLS:
+            self._dispatcher.register(protocol, self.fetches.handle_stream, "broken request")
         self._dispatcher.register(STREAM_PROTOCOL, self.streams.handle_stream, "broken stream")
 
     def _build_node(self, rng: Random) -> Node:

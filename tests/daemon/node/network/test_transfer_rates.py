@@ -1,5 +1,6 @@
 """Tests for the growth of receive windows and for the bandwidth limit."""
 
+import os
 from collections.abc import AsyncGenerator
 from dataclasses import replace
 
@@ -47,7 +48,7 @@ async def test_reader_may_pause_with_a_grown_window(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr("libp2p.stream_muxer.yamux.yamux.Yamux.rtt", lambda _: 60.0)
 
     async def answer(_: bytes) -> AsyncGenerator[bytes]:
-        yield bytes(12 * MIB)
+        yield os.urandom(12 * MIB)
 
     async with open_libp2p_node(1) as server, open_libp2p_node(2) as client:
         await connect(server, client)
@@ -69,7 +70,7 @@ async def test_window_grows_although_a_ping_was_measured_too_short(monkeypatch: 
     monkeypatch.setattr("coterie.node.network.transport.muxer.read_tcp_rtt_s_min", lambda _: 60.0)
 
     async def answer(_: bytes) -> AsyncGenerator[bytes]:
-        yield bytes(4 * MIB)
+        yield os.urandom(4 * MIB)
 
     async with open_libp2p_node(1) as server, open_libp2p_node(2) as client:
         await connect(server, client)
@@ -83,11 +84,13 @@ async def test_window_grows_although_a_ping_was_measured_too_short(monkeypatch: 
 @pytest.mark.libp2p
 @pytest.mark.parametrize("limited", ["server", "client"])
 async def test_concurrent_fetches_share_the_rate_limit(limited: str) -> None:
+    content = os.urandom(400_000)
+
     async def answer(_: bytes) -> AsyncGenerator[bytes]:
-        yield bytes(400_000)
+        yield content
 
     async def fetch() -> None:
-        assert await fetch_all(client.network, server.peer, b"x") == bytes(400_000)
+        assert await fetch_all(client.network, server.peer, b"x") == content
 
     settings = {"server": SETTINGS, "client": SETTINGS, limited: replace(SETTINGS, transfer_bytes_per_s_max=500_000)}
     async with open_libp2p_node(1, settings["server"]) as server, open_libp2p_node(2, settings["client"]) as client:

@@ -31,6 +31,8 @@ class Link:
     """Whether the connection has been replaced and will close soon. No new streams should use it."""
     fetching: bool = False
     """Whether a fetch response is being received on this connection."""
+    protocols: set[str] = field(default_factory=set[str])
+    """The protocols that the peer has accepted on this connection."""
     frames: int = 0
     frame_bytes: int = 0
     faults: int = 0

@@ -35,6 +35,7 @@ REQUIRED_TRUST: Final[Mapping[str, Trust]] = {
     # Reveals nothing to peers that do not know the coterie.
     "/coterie/acquaintance/1": Trust.UNTRUSTED,
     "/coterie/fetch/1": Trust.MEMBER,
+    "/coterie/fetch/2": Trust.MEMBER,
     "/coterie/stream/1": Trust.MEMBER,
     # Expected of every libp2p node.
     "/ipfs/id/1.0.0": Trust.UNTRUSTED,

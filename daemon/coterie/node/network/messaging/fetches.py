@@ -1,10 +1,11 @@
-"""A request with a streamed response: `/coterie/fetch/1`.
+"""A request with a streamed response: `/coterie/fetch/2`.
 
 The client sends the request as one frame. The server responds with frames whose first byte gives their kind:
 
 - 0 (chunk): part of the response. An empty chunk is a keepalive.
 - 1 (end): the response is complete. The payload is its length in bytes, as a big-endian 8-byte integer.
 - 2 (error): the response has failed. The payload is the reason, in UTF-8.
+- 3 (compressed): part of the response, as one zstd frame. `/coterie/fetch/1` lacks only this kind.
 
 A stream that closes without an end or error frame was aborted, and its data is incomplete. The server also aborts if
 the window stays full for `write_timeout_s`.
@@ -20,6 +21,7 @@ import trio
 
 from coterie.node.network.connections.links import Link, Route
 from coterie.node.network.connections.table import ConnectionTable
+from coterie.node.network.messaging.compression import CONTENT_BYTES_MAX, BatchCodec
 from coterie.node.network.messaging.framing import (
     LENGTH_BYTES,
     FrameReader,
@@ -28,10 +30,10 @@ from coterie.node.network.messaging.framing import (
     close_stream,
     encode_frame,
     get_send_window,
-    open_stream,
     reset_stream,
     write,
 )
+from coterie.node.network.messaging.requests import open_with_request
 from coterie.node.network.report import LiveCounters
 from coterie.node.network.settings import NetworkSettings
 from coterie.node.network.transport.throttling import LeakyBucket
@@ -42,10 +44,13 @@ from coterie_protocols.identity import PeerId
 if TYPE_CHECKING:
     from libp2p.abc import INetStream
 
-FETCH_PROTOCOL: Final = "/coterie/fetch/1"
-CHUNK, END, ERROR = b"\0", b"\1", b"\2"
+FETCH_PROTOCOL: Final = "/coterie/fetch/2"
+UNCOMPRESSED_FETCH_PROTOCOL: Final = "/coterie/fetch/1"
+"""The only version that releases before 0.8.0 have."""
+FETCH_PROTOCOLS: Final = (FETCH_PROTOCOL, UNCOMPRESSED_FETCH_PROTOCOL)
+CHUNK, END, ERROR, COMPRESSED = b"\0", b"\1", b"\2", b"\3"
 ERROR_BYTES_MAX: Final = 1024
-BATCH_BYTES: Final = 256 * 1024
+BATCH_BYTES: Final = CONTENT_BYTES_MAX
 """How much is queued at once. Each write and read takes several event loop iterations, whatever its size."""
 BATCHES_QUEUED_MAX: Final = 2
 READ_BYTES: Final = 1024 * 1024
@@ -98,31 +103,28 @@ class FetchProtocol:
         self._counters = counters
         self._serving = Counter[PeerId]()
         self._uploads, self._downloads = _Pacer(settings), _Pacer(settings)
+        self._codec = BatchCodec()
 
     @asynccontextmanager
     async def fetch(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
         """Yield the chunks of the response from `peer`. Unreachable may also be raised during iteration."""
         if len(request) > self._settings.request_bytes_max:
             raise ValueError(f"the request has {len(request)} bytes; the limit is {self._settings.request_bytes_max}")
-        link, stream = await self._open(peer)
-        response = _FetchResponse(self._settings, self._counters, self._downloads, link, stream)
+        link, stream = await self._open(peer, encode_frame(request))
+        response = _FetchResponse(self._settings, self._counters, self._downloads, self._codec, link, stream)
         link.fetching = True
         try:
-            try:
-                await write(stream, encode_frame(request), self._settings.write_timeout_s)
-            except StreamBroken as error:
-                raise Unreachable(str(error)) from error
             self._counters.fetches_made += 1
             yield response
         finally:
             link.fetching = False
             await (close_stream(stream) if response.complete else reset_stream(stream))
 
-    async def _open(self, peer: PeerId) -> "tuple[Link, INetStream]":
+    async def _open(self, peer: PeerId, request: bytes) -> "tuple[Link, INetStream]":
         reason = "not connected"
         for link in await self._wait_for_links(peer):
             try:
-                return link, await open_stream(link.connection, FETCH_PROTOCOL, self._settings.stream_open_timeout_s)
+                return link, await open_with_request(link, FETCH_PROTOCOLS, request, self._settings)
             except StreamBroken as error:
                 reason = str(error)
         raise Unreachable(f"{peer}: {reason}")
@@ -177,7 +179,7 @@ class FetchProtocol:
         send, receive = trio.open_memory_channel[bytes](BATCHES_QUEUED_MAX)
         failure: StreamBroken | None = None
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._read_response, link, request, send)
+            nursery.start_soon(self._read_response, link, request, send, stream.get_protocol() == FETCH_PROTOCOL)
             try:
                 await self._write_response(stream, receive)
             except StreamBroken as error:
@@ -187,8 +189,10 @@ class FetchProtocol:
             raise failure
         self._counters.fetches_served += 1
 
-    async def _read_response(self, link: Link, request: bytes, send: "trio.MemorySendChannel[bytes]") -> None:
-        sent_bytes, size = 0, self._settings.chunk_bytes_max
+    async def _read_response(
+        self, link: Link, request: bytes, send: "trio.MemorySendChannel[bytes]", may_compress: bool
+    ) -> None:
+        sent_bytes = 0
         response_bytes_max = self._settings.limited_response_bytes_max if link.route is Route.LIMITED else maxsize
         async with send:
             try:
@@ -196,7 +200,7 @@ class FetchProtocol:
                     async for data in chunks:
                         chunk = memoryview(data)[: response_bytes_max - sent_bytes]
                         for start in range(0, len(chunk), self._uploads.batch_bytes):
-                            batch = _encode_chunks(chunk[start : start + self._uploads.batch_bytes], size)
+                            batch = self._encode_batch(chunk[start : start + self._uploads.batch_bytes], may_compress)
                             await self._uploads.wait(len(batch))
                             await send.send(batch)
                         sent_bytes += len(chunk)
@@ -206,6 +210,11 @@ class FetchProtocol:
                 await send.send(_encode_error(str(error)))
             else:
                 await send.send(encode_record(END, encode_length(sent_bytes)))
+
+    def _encode_batch(self, data: memoryview, may_compress: bool) -> bytes:
+        if may_compress and (compressed := self._codec.compress(data)):
+            return encode_record(COMPRESSED, compressed)
+        return _encode_chunks(data, self._settings.chunk_bytes_max)
 
     async def _write_response(self, stream: "INetStream", receive: "trio.MemoryReceiveChannel[bytes]") -> None:
         async with receive:
@@ -249,10 +258,17 @@ class _FetchResponse(AsyncIterator[bytes]):
     """The client's iterator over the response chunks."""
 
     def __init__(
-        self, settings: NetworkSettings, counters: LiveCounters, pacer: _Pacer, link: Link, stream: "INetStream"
+        self,
+        settings: NetworkSettings,
+        counters: LiveCounters,
+        pacer: _Pacer,
+        codec: BatchCodec,
+        link: Link,
+        stream: "INetStream",
     ) -> None:
         self._idle_timeout_s = settings.fetch_idle_timeout_s
-        self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s, pacer.read_bytes)
+        self._reader = FrameReader(stream, BATCH_BYTES + 1, settings.write_timeout_s, pacer.read_bytes)
+        self._codec = codec
         self._pacer = pacer
         self._counters = counters
         self._link = link
@@ -269,19 +285,23 @@ class _FetchResponse(AsyncIterator[bytes]):
             if self.complete:
                 raise StopAsyncIteration
         self._received_bytes += len(data)
-        await self._pacer.wait(len(data))
         return data
 
     async def _read_chunks(self) -> bytes:
         """Return all chunks that have arrived, or wait for one. A keepalive and the end have no data."""
         if data := self._reader.take_frames(CHUNK):
             self._counters.fetch_bytes_in += len(data)
+            await self._pacer.wait(len(data))
             return data
         record = await self._read_record()
         kind = record[:1]
         data = record[1:]
         if kind == CHUNK:
+            await self._pacer.wait(len(data))
             return data
+        if kind == COMPRESSED:
+            await self._pacer.wait(len(data))
+            return await self._decompress(data)
         if kind == END and data == encode_length(self._received_bytes):
             self.complete = True
             return b""
@@ -289,6 +309,13 @@ class _FetchResponse(AsyncIterator[bytes]):
             self.complete = True
             raise Unreachable(f"{self._link.peer} rejected the request: {data.decode(errors='replace')}")
         raise Unreachable(f"{self._link.peer} sent an invalid response")
+
+    async def _decompress(self, data: bytes) -> bytes:
+        await trio.lowlevel.checkpoint()  # one read can contain thousands of batches
+        try:
+            return self._codec.decompress_untrusted(data)
+        except BadMessage as error:
+            raise Unreachable(f"{self._link.peer} sent an invalid response: {error}") from error
 
     async def _read_record(self) -> bytes:
         try:

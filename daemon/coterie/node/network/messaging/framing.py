@@ -4,6 +4,7 @@ A reader cannot distinguish a muxer reset from a clean close. EOF is therefore a
 protocols that must detect truncation send an explicit end frame.
 """
 
+from collections.abc import Sequence
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -149,8 +150,12 @@ async def _wait_for_window(muxed: Any) -> None:
             await muxed.conn.coterie_transport.wait_for_frame()
 
 
-async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) -> "INetStream":
-    """Open a stream on `connection` and negotiate `protocol`. Raise StreamBroken on failure.
+async def open_stream(
+    connection: SwarmConn, protocol: str, timeout_s: float, *, older: Sequence[str] = (), early_data: bytes = b""
+) -> "INetStream":
+    """Open a stream on `connection`, and negotiate `protocol` or an `older` version. Raise StreamBroken on failure.
+
+    `early_data` is sent without waiting for the negotiation, so the peer must be known to support `protocol`.
 
     The host's `new_stream` is avoided because it falls back to py-libp2p's dialer when there is no connection.
     """
@@ -158,8 +163,8 @@ async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) ->
     try:
         with trio.fail_after(timeout_s):
             stream = await connection.new_stream()
-            name = cast("TProtocol", protocol)
-            await LazyMultiselectClient().select_one_of([name], MultiselectCommunicator(stream))
+            names = cast("list[TProtocol]", [protocol, *older])
+            name = await LazyMultiselectClient(early_data).select_one_of(names, MultiselectCommunicator(stream))
             stream.set_protocol(name)
     except trio.TooSlowError:
         await reset_stream(stream)

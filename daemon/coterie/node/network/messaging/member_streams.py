@@ -18,10 +18,10 @@ from coterie.node.network.messaging.framing import (
     FrameReader,
     StreamBroken,
     encode_frame,
-    open_stream,
     reset_stream,
     write,
 )
+from coterie.node.network.messaging.requests import open_with_request
 from coterie.node.network.settings import NetworkSettings
 from coterie.node.ports.network import StreamHandler, Unreachable
 from coterie_protocols.errors import BadMessage
@@ -109,12 +109,8 @@ class StreamProtocol:
     @asynccontextmanager
     async def connect(self, peer: PeerId, service: str) -> AsyncGenerator[trio.abc.HalfCloseableStream]:
         async with self._reconnector.connect_on_demand(peer):
-            stream = await self._open(peer)
+            stream = await self._open(peer, encode_frame(service.encode()))
             try:
-                try:
-                    await write(stream, encode_frame(service.encode()), self._settings.write_timeout_s)
-                except StreamBroken as error:
-                    raise Unreachable(f"{peer}: {error}") from error
                 yield FramedStream(stream)
             finally:
                 await reset_stream(stream)
@@ -123,12 +119,12 @@ class StreamProtocol:
         session = self._connections.get_session(peer)
         return session.rank_links()[0].relay_limit if session else ""
 
-    async def _open(self, peer: PeerId) -> "INetStream":
+    async def _open(self, peer: PeerId, request: bytes) -> "INetStream":
         reason = "not connected"
         session = self._connections.get_session(peer)
         for link in session.rank_links() if session else ():
             try:
-                return await open_stream(link.connection, STREAM_PROTOCOL, self._settings.stream_open_timeout_s)
+                return await open_with_request(link, (STREAM_PROTOCOL,), request, self._settings)
             except StreamBroken as error:
                 reason = str(error)
         raise Unreachable(f"{peer}: {reason}")

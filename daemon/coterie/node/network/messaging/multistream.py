@@ -47,6 +47,11 @@ class _BoundedCommunicator(MultiselectCommunicator):
 class LazyMultiselectClient(MultiselectClient):
     """A replacement for py-libp2p's client that pipelines the first proposal, and limits the size of responses."""
 
+    def __init__(self, early_data: bytes = b"") -> None:
+        """`early_data` follows the first proposal. A peer that rejects the proposal would read it as another one."""
+        super().__init__()
+        self._early_data = early_data
+
     @overrides(MultiselectClient)
     async def select_one_of(
         self,
@@ -59,7 +64,7 @@ class LazyMultiselectClient(MultiselectClient):
         communicator = _BoundedCommunicator(communicator.read_writer)
         try:
             with trio.fail_after(negotiate_timeout):
-                if await _send_header_and_proposal(communicator, protocols[0]):
+                if await _send_header_and_proposal(communicator, protocols[0], self._early_data):
                     return protocols[0]
                 for protocol in protocols[1:]:
                     try:
@@ -73,11 +78,13 @@ class LazyMultiselectClient(MultiselectClient):
         raise MultiselectClientError(f"no protocol in common: {', '.join(map(str, protocols))}")
 
 
-async def _send_header_and_proposal(communicator: MultiselectCommunicator, first: "TProtocol") -> bool:
+async def _send_header_and_proposal(
+    communicator: MultiselectCommunicator, first: "TProtocol", early_data: bytes
+) -> bool:
     """Send the header and propose `first`. Return whether the peer accepts it."""
     payload = b"".join(encode_delim(line.encode()) for line in (MULTISTREAM_HEADER, str(first)))
     try:
-        await communicator.read_writer.write(payload)
+        await communicator.read_writer.write(payload + early_data)
     except Exception as error:  # py-libp2p raises many unrelated types.
         raise MultiselectCommunicatorError("the connection closed") from error
     if (header := await communicator.read()) != MULTISTREAM_HEADER:

@@ -18,7 +18,7 @@ from libp2p.rcmgr import Direction
 from coterie.node.network.addresses import CIRCUIT, Multiaddr
 from coterie.node.network.connections.dialer import find_root_cause
 from coterie.node.network.connections.links import Link, Route
-from coterie.node.network.messaging.fetches import FETCH_PROTOCOL
+from coterie.node.network.messaging.fetches import FETCH_PROTOCOLS
 from coterie.node.network.messaging.member_streams import STREAM_PROTOCOL
 from coterie.node.network.node import Node
 from coterie.node.network.reachability.monitor import ReachabilityMonitor
@@ -186,7 +186,7 @@ class RelayedConnections:
         with trio.move_on_after(GRACE_S):
             await link.connection.event_closed.wait()
         for _ in range(int(FETCH_S_MAX / POLL_INTERVAL_S)):
-            if not _has_stream(link, FETCH_PROTOCOL):
+            if not _has_stream(link, *FETCH_PROTOCOLS):
                 break
             await trio.sleep(POLL_INTERVAL_S)
         while _has_stream(link, STREAM_PROTOCOL) and not link.connection.is_closed:
@@ -195,5 +195,5 @@ class RelayedConnections:
         self._node.connections.abort(link)
 
 
-def _has_stream(link: Link, protocol: str) -> bool:
-    return any(stream.get_protocol() == protocol for stream in link.connection.get_streams())
+def _has_stream(link: Link, *protocols: str) -> bool:
+    return any(stream.get_protocol() in protocols for stream in link.connection.get_streams())
