@@ -47,6 +47,7 @@ RTT_INTERVAL_S: Final = 900.0
 _HEADER: Final = struct.Struct(yamux.YAMUX_HEADER_FORMAT)
 _PING: Final = _HEADER.pack(0, yamux.TYPE_PING, yamux.FLAG_SYN, 0, 0)
 _ABORTED: Final = "the connection was aborted"
+_LIBRARY_READ: Final = yamux.YamuxStream.read
 _LIBRARY_WRITE: Final = yamux.YamuxStream.write
 
 
@@ -58,7 +59,27 @@ def patch_flow_control() -> None:
     call. Without batching, updates make up three quarters of all frames on an idle gossip connection.
     """
     patch(yamux, MAX_WINDOW_SIZE=BASE_WINDOW_BYTES)
-    patch(yamux.YamuxStream, _auto_tune_and_send_window_update=_send_batched_window_update, write=_write_data)
+    patch(yamux.YamuxStream, _auto_tune_and_send_window_update=_send_batched_window_update)
+    patch(yamux.YamuxStream, read=_read_data, write=_write_data)
+
+
+async def _read_data(stream: Any, n: int | None = -1) -> bytes:
+    """Read from a stream. An open stream needs none of py-libp2p's locks, because nothing here is interrupted."""
+    buffer: bytearray | None = stream.conn.stream_buffers.get(stream.stream_id)
+    if buffer is None or n is None or n <= 0:
+        return await _LIBRARY_READ(stream, n)
+    if not (buffer or stream.closed or stream.recv_closed):
+        events: dict[int, trio.Event] = stream.conn.stream_events
+        if events[stream.stream_id].is_set():  # by data that has been read since
+            events[stream.stream_id] = trio.Event()
+        await events[stream.stream_id].wait()
+    if not buffer or stream.closed:
+        return await _LIBRARY_READ(stream, n)
+    with memoryview(buffer) as view:
+        data = bytes(view[:n])
+    del buffer[:n]
+    await _send_batched_window_update(stream, bytes_read=len(data))
+    return data
 
 
 async def _write_data(stream: Any, data: bytes) -> None:
@@ -85,17 +106,16 @@ def _encode_data_frames(stream_id: int, data: memoryview) -> Iterator[bytes]:
 
 async def _send_batched_window_update(stream: Any, *, bytes_read: int = 0) -> None:
     """Send a window update once a quarter of the window has been read."""
-    async with stream.window_lock:
-        stream._pending_recv_release += bytes_read
-        credit: int = stream._pending_recv_release
-        if credit * WINDOW_UPDATE_DIVISOR < stream.target_recv_window:
-            return
-        stream._pending_recv_release -= credit
-        stream.recv_window += credit
-        growth: int = stream.conn.coterie_transport.grow_window(stream.stream_id, stream.target_recv_window, credit)
-        stream.target_recv_window += growth
-        stream.recv_window += growth
-        credit += growth + stream._apply_autotune_epoch(len(stream.conn.stream_buffers.get(stream.stream_id, b"")))
+    stream._pending_recv_release += bytes_read
+    credit: int = stream._pending_recv_release
+    if credit * WINDOW_UPDATE_DIVISOR < stream.target_recv_window:
+        return
+    stream._pending_recv_release -= credit
+    stream.recv_window += credit
+    growth: int = stream.conn.coterie_transport.grow_window(stream.stream_id, stream.target_recv_window, credit)
+    stream.target_recv_window += growth
+    stream.recv_window += growth
+    credit += growth + stream._apply_autotune_epoch(len(stream.conn.stream_buffers.get(stream.stream_id, b"")))
     await stream.send_window_update(credit)
 
 
@@ -204,12 +224,12 @@ class YamuxConnection:
         session = self._muxed.secured_conn
         while session.low_watermark == session.high_watermark:  # nothing is left over, so a frame starts the record
             message = await self._receive()
-            if not self._deliver_data(message):
+            if not self._deliver_frame(message):
                 session._fill(message)
         return await self._read(n)
 
-    def _deliver_data(self, message: bytes) -> bool:
-        """If a member's message is exactly one data frame without flags, pass it to its open stream and return True.
+    def _deliver_frame(self, message: bytes) -> bool:
+        """If a member's message is exactly one frame without flags for an open stream, handle it and return True.
 
         The muxer would do the same, but it takes a lock for each frame. The stream's reader would then wake up for each
         frame, instead of once for all that have arrived.
@@ -217,10 +237,14 @@ class YamuxConnection:
         if not self._is_unthrottled or self._aborted or len(message) < _HEADER.size:
             return False
         _, kind, flags, stream_id, length = _HEADER.unpack_from(message)
-        if kind != yamux.TYPE_DATA or flags or length != len(message) - _HEADER.size:
-            return False
         stream = self._muxed.streams.get(stream_id)
-        if stream is None or stream.closed:
+        if flags or stream is None or stream.closed:
+            return False
+        if kind == yamux.TYPE_WINDOW_UPDATE and len(message) == _HEADER.size:
+            stream.send_window += length
+            self._frame_waiters.unpark_all()
+            return True
+        if kind != yamux.TYPE_DATA or length != len(message) - _HEADER.size:
             return False
         self._muxed.stream_buffers[stream_id].extend(memoryview(message)[_HEADER.size :])
         patch(stream, recv_window=max(0, stream.recv_window - length))
