@@ -10,6 +10,7 @@ import trio
 from contracts.libp2p_node import SETTINGS, Libp2pNode, connect, open_libp2p_node
 from contracts.network_contract import DEADLINE_S, fetch_all
 from coterie.node.network.host import inbound_streams
+from coterie.node.network.messaging import stream_pool
 from coterie.node.network.messaging.compression import BatchCodec
 from coterie.node.network.messaging.fetches import (
     CHUNK,
@@ -89,6 +90,7 @@ async def test_second_request_does_not_wait_for_the_negotiation(monkeypatch: pyt
         await write_line(stream, line)
 
     monkeypatch.setattr(inbound_streams, "_write_line", observe)
+    monkeypatch.setattr(stream_pool, "IDLE_STREAMS_MAX", 0)
     async with open_libp2p_node(1) as server, open_libp2p_node(2) as client:
         await connect(server, client)
         serve(server, b"response")
@@ -97,7 +99,11 @@ async def test_second_request_does_not_wait_for_the_negotiation(monkeypatch: pyt
     assert has_request == [False, True]
 
 
-async def test_former_member_is_not_served_although_it_skips_the_negotiation() -> None:
+@pytest.mark.parametrize("idle_streams", [0, 1])
+async def test_former_member_is_not_served_although_it_skips_the_negotiation(
+    monkeypatch: pytest.MonkeyPatch, idle_streams: int
+) -> None:
+    monkeypatch.setattr(stream_pool, "IDLE_STREAMS_MAX", idle_streams)
     async with open_libp2p_node(1) as server, open_libp2p_node(2) as client:
         await connect(server, client)
         serve(server, b"response")

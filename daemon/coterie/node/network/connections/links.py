@@ -6,6 +6,7 @@ from enum import IntEnum
 import trio
 from libp2p.network.connection.swarm_connection import SwarmConn
 
+from coterie.node.network.messaging.stream_pool import StreamPool
 from coterie.node.network.transport.connection import TransportConnection, find_circuit
 from coterie_protocols.identity import PeerId
 
@@ -31,6 +32,7 @@ class Link:
     """Whether the connection has been replaced and will close soon. No new streams should use it."""
     fetching: bool = False
     """Whether a fetch response is being received on this connection."""
+    fetch_streams: StreamPool = field(default_factory=StreamPool)
     protocols: set[str] = field(default_factory=set[str])
     """The protocols that the peer has accepted on this connection."""
     frames: int = 0

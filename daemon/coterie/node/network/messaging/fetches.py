@@ -5,7 +5,9 @@ The client sends the request as one frame. The server responds with frames whose
 - 0 (chunk): part of the response. An empty chunk is a keepalive.
 - 1 (end): the response is complete. The payload is its length in bytes, as a big-endian 8-byte integer.
 - 2 (error): the response has failed. The payload is the reason, in UTF-8.
-- 3 (compressed): part of the response, as one zstd frame. `/coterie/fetch/1` lacks only this kind.
+- 3 (compressed): part of the response, as one zstd frame.
+
+After an end or error frame, the client may send another request. `/coterie/fetch/1` allows neither that nor kind 3.
 
 A stream that closes without an end or error frame was aborted, and its data is incomplete. The server also aborts if
 the window stays full for `write_timeout_s`.
@@ -33,7 +35,8 @@ from coterie.node.network.messaging.framing import (
     reset_stream,
     write,
 )
-from coterie.node.network.messaging.requests import open_with_request
+from coterie.node.network.messaging.requests import open_with_request, write_or_reset
+from coterie.node.network.messaging.stream_pool import IDLE_S_MAX, RequestStream
 from coterie.node.network.report import LiveCounters
 from coterie.node.network.settings import NetworkSettings
 from coterie.node.network.transport.throttling import LeakyBucket
@@ -110,24 +113,38 @@ class FetchProtocol:
         """Yield the chunks of the response from `peer`. Unreachable may also be raised during iteration."""
         if len(request) > self._settings.request_bytes_max:
             raise ValueError(f"the request has {len(request)} bytes; the limit is {self._settings.request_bytes_max}")
-        link, stream = await self._open(peer, encode_frame(request))
-        response = _FetchResponse(self._settings, self._counters, self._downloads, self._codec, link, stream)
+        link, sent = await self._send_request(peer, encode_frame(request))
+        response = _FetchResponse(self._settings, self._counters, self._downloads, self._codec, link, sent.reader)
         link.fetching = True
         try:
             self._counters.fetches_made += 1
             yield response
         finally:
             link.fetching = False
-            await (close_stream(stream) if response.complete else reset_stream(stream))
+            if not response.complete:
+                await reset_stream(sent.stream)
+            elif link.route is Route.DIRECT and sent.stream.get_protocol() == FETCH_PROTOCOL:
+                await link.fetch_streams.put(sent)
+            else:  # a circuit is replaced only once it has no streams
+                await close_stream(sent.stream)
 
-    async def _open(self, peer: PeerId, request: bytes) -> "tuple[Link, INetStream]":
+    async def _send_request(self, peer: PeerId, request: bytes) -> tuple[Link, RequestStream]:
         reason = "not connected"
         for link in await self._wait_for_links(peer):
             try:
-                return link, await open_with_request(link, FETCH_PROTOCOLS, request, self._settings)
+                return link, await self._send_on_link(link, request)
             except StreamBroken as error:
                 reason = str(error)
         raise Unreachable(f"{peer}: {reason}")
+
+    async def _send_on_link(self, link: Link, request: bytes) -> RequestStream:
+        if (idle := await link.fetch_streams.take()) is not None:
+            await write_or_reset(idle.stream, request, self._settings.write_timeout_s)
+            return idle
+        requested_at = trio.current_time()
+        stream = await open_with_request(link, FETCH_PROTOCOLS, request, self._settings)
+        reader = FrameReader(stream, BATCH_BYTES + 1, self._settings.write_timeout_s, self._downloads.read_bytes)
+        return RequestStream(stream, reader, requested_at)
 
     async def _wait_for_links(self, peer: PeerId) -> list[Link]:
         """Wait until the best connection can accept a fetch, then return all connections, best first."""
@@ -147,7 +164,9 @@ class FetchProtocol:
                 request = await reader.read_frame()
             if request is None:
                 raise StreamBroken("no request received")
-            await self._respond(link, stream, request)
+            while request is not None:
+                await self._respond(link, stream, request)
+                request = await _wait_for_next_request(stream, reader)
             await close_stream(stream)
             with trio.move_on_after(LINGER_S):
                 await reader.read_frame()
@@ -230,6 +249,13 @@ class FetchProtocol:
                 self._counters.fetch_bytes_out += len(data)
 
 
+async def _wait_for_next_request(stream: "INetStream", reader: FrameReader) -> bytes | None:
+    if stream.get_protocol() == FETCH_PROTOCOL:
+        with trio.move_on_after(IDLE_S_MAX):
+            return await reader.read_frame()
+    return None
+
+
 def _append_queued(first: bytes, queued: "trio.MemoryReceiveChannel[bytes]", window_bytes: int) -> bytes:
     """Return `first` and the queued batches that fit in the window.
 
@@ -264,10 +290,10 @@ class _FetchResponse(AsyncIterator[bytes]):
         pacer: _Pacer,
         codec: BatchCodec,
         link: Link,
-        stream: "INetStream",
+        reader: FrameReader,
     ) -> None:
         self._idle_timeout_s = settings.fetch_idle_timeout_s
-        self._reader = FrameReader(stream, BATCH_BYTES + 1, settings.write_timeout_s, pacer.read_bytes)
+        self._reader = reader
         self._codec = codec
         self._pacer = pacer
         self._counters = counters

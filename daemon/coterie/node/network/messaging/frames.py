@@ -14,7 +14,7 @@ opens a new stream.
 
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
 import structlog
 import trio
@@ -26,6 +26,7 @@ from coterie.node.network.messaging.framing import (
     StreamBroken,
     close_stream,
     encode_frame,
+    is_closed,
     open_stream,
     reset_stream,
     write,
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from libp2p.abc import INetStream
-    from libp2p.network.stream.net_stream import NetStream
 
 log = structlog.get_logger(__name__)
 
@@ -164,7 +164,7 @@ class FrameProtocol:
     ) -> _FrameStream | None:
         """Write `frames` and return the stream to reuse, or None if it broke and the frames were lost."""
         try:
-            if current is not None and (_is_closed(current.stream) or _has_better_link(current.link, session)):
+            if current is not None and (is_closed(current.stream) or _has_better_link(current.link, session)):
                 await self._close_gracefully(current.stream)
                 current = None
             current = current or await self._open(session)
@@ -180,7 +180,7 @@ class FrameProtocol:
 
     async def _close_gracefully(self, stream: "INetStream") -> None:
         """Close the stream and wait until the peer has read or lost all of its data."""
-        if not _is_closed(stream):
+        if not is_closed(stream):
             await close_stream(stream)
             with trio.move_on_after(self._settings.write_timeout_s), suppress(Exception):
                 await stream.read(1)  # The peer only ever sends EOF on this stream.
@@ -249,12 +249,6 @@ class FrameProtocol:
 
 def _has_better_link(link: Link, session: PeerSession) -> bool:
     return any(rank_link(other) < rank_link(link) for other in session.links)
-
-
-def _is_closed(stream: "INetStream") -> bool:
-    """Return whether the peer closed the stream or its connection. Further writes would be lost silently."""
-    muxed: Any = cast("NetStream", stream).muxed_stream
-    return bool(muxed.closed or muxed.recv_closed)
 
 
 def _collect_batch(first: bytes, queued: "trio.MemoryReceiveChannel[bytes]") -> list[bytes]:

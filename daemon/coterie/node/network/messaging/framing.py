@@ -134,6 +134,12 @@ async def write(stream: "INetStream", data: bytes, timeout_s: float) -> None:
         raise StreamBroken(str(error)) from error
 
 
+def is_closed(stream: "INetStream") -> bool:
+    """Return whether the peer closed the stream or its connection. Further writes would be lost silently."""
+    muxed: Any = cast(Any, stream).muxed_stream
+    return bool(muxed.closed or muxed.recv_closed)
+
+
 def get_send_window(stream: "INetStream") -> int:
     """Return how many more bytes the peer currently allows on the stream."""
     return int(cast(Any, stream).muxed_stream.send_window)

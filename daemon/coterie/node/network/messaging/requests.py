@@ -24,9 +24,14 @@ async def open_with_request(
         return await open_stream(link.connection, protocol, settings.stream_open_timeout_s, early_data=request)
     stream = await open_stream(link.connection, protocol, settings.stream_open_timeout_s, older=older)
     link.protocols.add(str(stream.get_protocol()))
+    await write_or_reset(stream, request, settings.write_timeout_s)
+    return stream
+
+
+async def write_or_reset(stream: "INetStream", request: bytes, timeout_s: float) -> None:
+    """Write a request. On failure, reset the stream and raise StreamBroken."""
     try:
-        await write(stream, request, settings.write_timeout_s)
+        await write(stream, request, timeout_s)
     except BaseException:  # Includes cancellation: the caller does not own the stream yet.
         await reset_stream(stream)
         raise
-    return stream
