@@ -31,16 +31,27 @@ from coterie.formats.file_archive import FileEntry
 from coterie.lists.executor_frames import FromExecutor
 from coterie.lists.fields import parse_json_untrusted
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, VERSION, Item, Plan, write_items, write_plan
-from coterie.lists.records import Part, Record, Row, decode_row_untrusted, encode_frame, iter_records_untrusted
+from coterie.lists.records import (
+    LargeFile,
+    Part,
+    Record,
+    Row,
+    decode_row_untrusted,
+    encode_frame,
+    iter_records_untrusted,
+)
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
 
 BLOB = compute_file_cid(b"")
 FILES = (FileEntry("out/d", stat.S_IFDIR | 0o755, 1, 0), FileEntry("out/d/a", stat.S_IFREG | 0o644, 10**18, 2))
+LARGE = LargeFile(FileEntry("out/large", stat.S_IFREG | 0o644, 1, 9), (Part(BLOB, 9),))
 RECORDS = (
     Record(Row(0, "a", 0, "", 1, 2, 3, FILES), b"outab"),
     Record(Row(1, "b", 1, "failed", 1, 2, is_repeated=True)),
     Record(Row(2, "c", 0, "", 1, 2, parts=(Part(BLOB, 9),), has_archived_files=True)),
+    Record(Row(1, "b", 0, "", 1, 2, 3, has_archived_files=True, large_files=(LARGE,), result_id="0a"), b"out"),
+    Record(Row(0, "a", 0, "", 1, 2, 9, has_archived_files=True, stdout_parts=LARGE.parts, result_id="0b")),
 )
 LEASE = Lease(1, 0, (Try(0, 1, True), Try(1, 1, True)))
 OUTPUT_BYTES_MAX = 1024**2
@@ -127,6 +138,9 @@ class Replay:
 
     async def send_all(self, data: bytes) -> None:
         self.sent += data
+
+    def take_file(self):
+        raise BadMessage("a frame lacks its file")
 
 
 def complete(coroutine):
@@ -219,7 +233,7 @@ def corpus() -> list[bytes]:
         {"type": FromExecutor.SLOW, "position": 0},
         {"type": FromExecutor.NOTICE, "topic": "topic", "text": "text"},
         {"type": FromExecutor.UNABLE, "reason": "reason"},
-        {"type": FromExecutor.PART, "name": "../name"},
+        {"type": FromExecutor.STORE, "offset": 0, "size": 9},
     )
     frames = [*map(encode_message, examples), *map(encode_frame, values)]
     return [

@@ -216,7 +216,7 @@ class FakeDaemon:
         self.run(prefix)
         return CopiesView(is_needed=False, online=0, size_bytes=0, sent_bytes=0)
 
-    async def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
+    async def list_artifacts(self, prefix: str, *, builds: bool = True) -> tuple[ArtifactView, ...]:
         self.run(prefix)
         return tuple(
             ArtifactView(name, 7, len(data), compute_file_cid(data)) for name, data in self.artifact_contents.items()

@@ -5,10 +5,13 @@ import json
 import os
 import random
 import re
+from io import BytesIO
+from zipfile import ZipFile
 
 import pytest
 
 from coterie.client.calls.client import GIT_TIMEOUT_S
+from coterie_protocols.formats.unixfs import compute_file_cid
 from support.exec_user import WAIT_S_MAX, User, find_run, finish
 from support.git_repository import WorkTree
 from support.real_daemon import ThreeDaemonCluster, until
@@ -142,6 +145,49 @@ def test_the_files_can_be_downloaded_under_the_names_of_batches(user) -> None:
         if re.fullmatch(r"command\.batch-\d+\.files", artifact["name"]):
             finish(user.start(run, artifact["name"], "--output", "got", verb="download"), 0)
     assert sorted(os.listdir(user.tree / "got" / "files" / "out")) == ["a", "b", "c"]
+
+
+def list_holders(cluster, content: bytes) -> list[str]:
+    cid = compute_file_cid(content)
+    return [daemon.data_dir.name for daemon in cluster.daemons if (daemon.data_dir / "blobs" / cid[-2:] / cid).exists()]
+
+
+@pytest.mark.parametrize("options", [(), ("--batch-size", "2")])
+def test_large_results_are_blobs_of_their_content_and_become_artifacts_on_demand(cluster, user, options) -> None:
+    content = random.Random(repr(options)).randbytes(2 * MIB)
+    (user.tree / "content").write_bytes(content)
+    script = "echo $1 | cat - content >out/$1; echo $1 >out/$1.txt; tail -c +2 out/$1"
+    files = {name: f"{name}\n".encode() + content for name in "ab"}
+    stdout, stderr = user.run("--on", "two", *options, "--output", "out", *each(user, "ab", script))
+    assert stdout == 2 * (b"\n" + content)
+    for name, expected in files.items():
+        assert (user.tree / "out" / name).read_bytes() == expected
+        assert list_holders(cluster, expected) == ["one", "two"]
+    files |= {"a.txt": b"a\n", "b.txt": b"b\n"}
+
+    run = find_run(stderr)
+    assert not [name for name in user.daemon.client.list_stored_artifacts(run) if name.endswith(".files")]
+    with ZipFile(BytesIO(b"".join(user.daemon.client.artifact(run, "command.batch-001.files")))) as archive:
+        assert archive.read("stdout/data") == (stdout if options else b"\n" + content)
+    until(lambda: cluster.daemons[2].client.run(run), lambda document: document["status"] == "success", WAIT_S_MAX)
+    artifacts = user.daemon.client.artifacts(run)["artifacts"]
+    assert cluster.daemons[2].client.artifacts(run)["artifacts"] == artifacts
+    finish(user.start(run, "--output", "got", verb="download"), 0)
+    assert {path.name: path.read_bytes() for path in user.tree.glob("got/*.files/files/out/*")} == files
+
+
+def test_a_sparse_result_stays_sparse(user) -> None:
+    user.run("--output", "out", *each(user, "a", "echo start >out/$1; truncate -s 16M out/$1"))
+    path = user.tree / "out" / "a"
+    assert path.read_bytes() == b"start\n".ljust(16 * MIB, b"\0")
+    assert path.stat().st_blocks * 512 < 2 * MIB
+
+
+def test_the_large_file_of_a_failed_item_is_kept_apart(user) -> None:
+    user.run("--output", "out", *each(user, "a", "seq 500000 >out/$1; seq 400000; false"), code=1)
+    assert (user.tree / "out.failed" / "a").read_text().split() == [str(number + 1) for number in range(500000)]
+    assert not (user.tree / "out" / "a").exists()
+    assert read_records(user.read("--json", code=1)[0])[0]["output"].endswith("\n400000\n")
 
 
 @pytest.mark.parametrize(

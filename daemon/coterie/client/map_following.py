@@ -122,7 +122,7 @@ class MapFollower:
     def _decode(self, record: Record, data: bytes) -> Any:
         row = record.row
         if not row.error:
-            if row.files or row.parts:
+            if row.may_have_files:
                 self._archives.add_record(self._map.job, record)
             document = json.loads(data)
             self._problems.clear()

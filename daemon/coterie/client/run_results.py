@@ -85,7 +85,7 @@ class ResultReader:
         return self._receiver.to_json(document)
 
     def _list_artifacts(self) -> set[str]:
-        return {artifact["name"] for artifact in self._calls.artifacts(self._run)["artifacts"]}
+        return self._calls.list_stored_artifacts(self._run)
 
     @cached_property
     def _directory(self) -> Path:

@@ -262,18 +262,19 @@ class DaemonService:
         """Wait briefly for another member to store a run's plan and source tree. May raise NotFound."""
         return await wait_for_copy(self._find_run(prefix), self._replica, self.blobs, self.network, self.uploads)
 
-    async def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
-        """Return the artifacts that a run has produced so far. May raise NotFound."""
+    async def list_artifacts(self, prefix: str, *, builds: bool = True) -> tuple[ArtifactView, ...]:
+        """Return the artifacts that a run has produced so far, and if it `builds`, those on demand. Raise UserError."""
         return tuple(
             ArtifactView(artifact.name, compute_artifact_id(artifact), artifact.size_bytes, artifact.blob)
-            for artifact in await self._find_artifacts(self._find_run(prefix))
+            for artifact in await self._find_artifacts(self._find_run(prefix), lambda _: builds)
         )
 
     @asynccontextmanager
     async def open_artifact(self, prefix: str, name: str) -> AsyncGenerator[AsyncIterator[bytes]]:
         """Stream an artifact, fetching it from another peer if necessary. May raise NotFound or TryLater."""
         run = self._find_run(prefix)
-        artifacts = {artifact.name: artifact for artifact in await self._find_artifacts(run)}
+        listed = await self._find_artifacts(run, lambda first: name == first or name.startswith(f"{first}.part-"))
+        artifacts = {artifact.name: artifact for artifact in listed}
         if name not in artifacts:
             raise NotFound(f"the run has no artifact {name!r}", suggest_names(name, artifacts))
         workers = {claim.author for task in run.specs for claim in run.get_claims(task)}
@@ -287,11 +288,11 @@ class DaemonService:
         async with aclosing(read_blob(self.blobs, artifacts[name].blob, 0)) as chunks:
             yield chunks
 
-    async def _find_artifacts(self, run: Run) -> tuple[Artifact, ...]:
+    async def _find_artifacts(self, run: Run, should_build: Callable[[str], bool]) -> tuple[Artifact, ...]:
         renamed = (conflict.renamed for conflict in find_artifact_conflicts(run, self._replica.runs))
         artifacts = [*self._replica.runs.get_published_artifacts(run), *renamed]
         for list_more in self.artifact_sources:
-            artifacts += await list_more(run)
+            artifacts += await list_more(run, should_build)
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
     def _build_view(self, run: Run, cache: JobViewCache | None = None) -> RunView:

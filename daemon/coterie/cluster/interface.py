@@ -50,8 +50,11 @@ class Environments(Protocol):
 
 
 MapSummary = Callable[[RunView], Iterable[MapView]]
-ArtifactSource = Callable[[Run], Awaitable[list[Artifact]]]
-"""Returns the artifacts of a run that no event lists."""
+ArtifactSource = Callable[[Run, Callable[[str], bool]], Awaitable[list[Artifact]]]
+"""Returns the artifacts of a run that no event lists.
+
+It omits those that are built on demand, unless the function accepts the name of their first part.
+"""
 
 
 class RunViews(Protocol):
@@ -136,8 +139,8 @@ class Daemon(RunViews, Protocol):
         """Wait briefly for another member to store a run's plan and source tree. May raise NotFound."""
         ...
 
-    async def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
-        """Return the artifacts that a run has produced so far. May raise NotFound."""
+    async def list_artifacts(self, prefix: str, *, builds: bool = True) -> tuple[ArtifactView, ...]:
+        """Return the artifacts that a run has produced so far, and if it `builds`, those on demand. Raise UserError."""
         ...
 
     async def submit(self, request: SubmitRequest, source: Path | None = None) -> RunView:

@@ -22,6 +22,7 @@ LEFT_DIR: Final = "left"
 LEFT_PREFIX: Final = ".coterie-left/"
 """Begins the names of the files that are kept with a run, but not delivered. An archive has them in LEFT_DIR."""
 CHUNK_BYTES: Final = 1024**2
+CHANGED_WHILE_READ: Final = "it changed while it was read; wait for the process that writes it"
 _EXTRA_ID: Final = 0x6F43
 _EXTRA_VERSION: Final = 1
 _EXTRA_HEADER: Final = struct.Struct("<HH")
@@ -157,12 +158,20 @@ def add_file(archive: ZipFile, path: Path, entry: FileEntry) -> None:
     if entry.is_directory:
         add_entry(archive, entry, None)
         return
+    with open_scanned(path) as content:
+        add_entry(archive, entry, content)
+
+
+def open_scanned(path: Path) -> IO[bytes]:
+    """Open a file of a scan. Raise UnreadableContent."""
     try:  # if the file has become a pipe, an ordinary open would block
         descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     except OSError as error:
         raise UnreadableContent(_explain_read_error(error)) from None
-    with open(descriptor, "rb") as content:
-        add_entry(archive, entry, content)
+    if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+        os.close(descriptor)
+        raise UnreadableContent(CHANGED_WHILE_READ)
+    return open(descriptor, "rb")
 
 
 def add_entry(archive: ZipFile, entry: FileEntry, content: IO[bytes] | None, suffix: str = "") -> None:
@@ -234,7 +243,7 @@ def _read_exactly(content: IO[bytes], size: int) -> Iterator[bytes]:
             break
         yield chunk
     if remaining:
-        raise UnreadableContent("it changed while it was read; wait for the process that writes it")
+        raise UnreadableContent(CHANGED_WHILE_READ)
 
 
 def iter_entries(archive: ZipFile) -> Iterator[tuple[FileEntry, ZipInfo]]:

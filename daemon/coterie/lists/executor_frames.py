@@ -9,8 +9,10 @@ from typing import Final
 
 SOCKET_VARIABLE: Final = "COTERIE_PILOT_SOCKET"
 SETTINGS_VARIABLE: Final = "COTERIE_PILOT"
-"""A JSON object with the `exchange` directory, the `part_bytes` of archives, the `memory` limit of a try, whether
+"""A JSON object with the `list_version`, the `part_bytes` of a blob, the `memory` limit of a try, whether
 the pilot `is_serial`, the best `separation`, and among how many `items_at_once` the job's CPUs are divided."""
+LARGE_BYTES_MIN: Final = 1024**2 + 1
+"""A file or a standard output of this size gets blobs that have only its content."""
 INLINE_BYTES_MAX: Final = 1024**2
 INLINE_FILES_MAX: Final = 100
 """A larger output travels as an archive."""
@@ -37,6 +39,9 @@ class ToExecutor(StrEnum):
     INPUT = "input"
     """These follow a lease, with the content of its items' files in order."""
 
+    STORED = "stored"
+    """Answers STORE with the `blob`, and with its `size`, which is less if the file has ended early."""
+
 
 class FromExecutor(StrEnum):
     READY = "ready"
@@ -45,10 +50,10 @@ class FromExecutor(StrEnum):
     """The set-up has failed, or the command cannot be started. It has a `reason`."""
     STRAYED = "strayed"
     """A try may have seen the wrong files. It gets no verdict, and the next pilot must not use this `separation`."""
-    PART = "part"
-    """The next part of an archive is the file `name` in the exchange directory."""
+    STORE = "store"
+    """Passes a file, and asks for a blob with `size` bytes from its `offset`."""
     ARCHIVED = "archived"
-    """The parts are complete, and belong to the `rows`."""
+    """The `rows` of one result, which name stored blobs. Its bytes are the inline output, if any."""
     ENDED = "ended"
     """The try of `position` has ended, and `has_failed` or not. Its `row` and output are here if they are small.
 

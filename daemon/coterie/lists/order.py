@@ -99,11 +99,14 @@ class ResultOrder:
 
 
 def _measure(record: Record) -> int:
-    return _ROW_BYTES * (1 + len(record.row.files)) + sum(map(len, (record.row.item, record.data, *record.row.added)))
+    return _ROW_BYTES * (1 + len(record.row.files) + len(record.row.large_files)) + sum(
+        map(len, (record.row.item, record.data, *record.row.added))
+    )
 
 
 def _compute_digest(record: Record) -> int:
     """Times and machines do not count, so that a deterministic command gives the same digest wherever it has run."""
     row = record.row
-    shape = row.item, bool(row.error), row.parts, [(entry.name, entry.size) for entry in row.files]
+    entries = (*row.files, *(file.entry for file in row.large_files))
+    shape = row.item, bool(row.error), row.blobs, [(entry.name, entry.size) for entry in entries]
     return int.from_bytes(hashlib.blake2b(ascii(shape).encode() + record.data, digest_size=8).digest()) or 1

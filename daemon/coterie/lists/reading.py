@@ -1,12 +1,14 @@
 """Reads the committed results of a list, for commands, for the Python client and for the jobs that follow a map."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import io
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Any, Final, NamedTuple, Protocol
 from zipfile import ZipFile
 
+from coterie.formats.file_archive import FileEntry, iter_entries
 from coterie.lists.opened import decode_names
 from coterie.lists.order import ResultOrder
 from coterie.lists.plan import VERSION
@@ -138,6 +140,8 @@ class OutputReader:
         self._scratch = scratch
         self._open = ExitStack()
         self._archive: ZipFile | None = None
+        self._file: IO[bytes] | None = None
+        """The content of `_parts`."""
         self._parts: tuple[Part, ...] = ()
         self._members: dict[str, IO[bytes]] = {}
         """They stay open for the other items of a group, because a compressed member is slow to seek in."""
@@ -146,29 +150,84 @@ class OutputReader:
         self._open.close()
         self._members.clear()
         self._archive = None
+        self._file = None
+
+    def iter_files(self, record: Record) -> Iterator[tuple[FileEntry, IO[bytes]]]:
+        """Yield all files and directories, each directory before its content. Read each before taking the next.
+
+        A large file is fetched only if it is read.
+        """
+        row = record.row
+        yield from record.iter_inline_files()
+        if row.has_archived_files and row.parts:
+            archive = self._open_archive(row.parts)
+            for entry, info in iter_entries(archive):
+                with archive.open(info) as content:
+                    yield entry, content
+        for entry, parts in row.large_files:
+            with io.BufferedReader(_ChunkStream(self._iter_parts(parts))) as content:
+                yield entry, content
 
     def iter_stdout(self, record: Record) -> Iterator[bytes]:
+        """Yield nothing until all of it is here, because a printed part of an item cannot be taken back."""
         row, data = record
-        if not row.parts:
+        if row.stdout_parts:
+            yield from _read_range(self._download(row.stdout_parts), 0, row.stdout_size)
+        elif not row.parts:
             yield data[: row.stdout_size]
         elif row.stdout_copy:
             yield row.stdout_copy.encode(errors="replace")
         elif row.stdout_size:
-            archive = self.open_archive(row.parts)
+            archive = self._open_archive(row.parts)
             if row.stdout_member not in self._members:
                 self._members[row.stdout_member] = self._open.enter_context(archive.open(row.stdout_member))
             yield from _read_range(self._members[row.stdout_member], row.stdout_offset, row.stdout_size)
 
-    def open_archive(self, parts: tuple[Part, ...]) -> ZipFile:
-        """It stays open until another one is needed."""
-        if self._archive is None or parts != self._parts:
+    def _open_archive(self, parts: tuple[Part, ...]) -> ZipFile:
+        file = self._download(parts)
+        if self._archive is None:
+            self._archive = self._open.enter_context(ZipFile(file))
+        return self._archive
+
+    def _download(self, parts: tuple[Part, ...]) -> IO[bytes]:
+        """The file stays open until another one is needed."""
+        if self._file is None or parts != self._parts:
             self.close()
             file = self._open.enter_context(TemporaryFile(dir=self._scratch))  # noqa: SIM115
-            for part in parts:
-                file.writelines(self._source.iter_blob(part.blob))
-            self._archive = self._open.enter_context(ZipFile(file))
+            file.writelines(self._iter_parts(parts))
+            self._file = file
             self._parts = parts
-        return self._archive
+        return self._file
+
+    def _iter_parts(self, parts: Iterable[Part]) -> Generator[bytes]:
+        for part in parts:
+            size = 0
+            for chunk in self._source.iter_blob(part.blob):
+                size += len(chunk)
+                yield chunk
+            if size != part.size:
+                raise EOFError("an item's output does not have the size that its row states")
+
+
+class _ChunkStream(io.RawIOBase):
+    def __init__(self, chunks: Generator[bytes]) -> None:
+        self._chunks = chunks
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any, /) -> int:
+        if not self._rest:
+            self._rest = memoryview(next(filter(None, self._chunks), b""))
+        size = min(len(buffer), len(self._rest))
+        buffer[:size] = self._rest[:size]
+        self._rest = self._rest[size:]
+        return size
+
+    def close(self) -> None:
+        self._chunks.close()
+        super().close()
 
 
 def _read_range(member: IO[bytes], offset: int, size: int) -> Iterator[bytes]:

@@ -8,7 +8,8 @@ import json
 import os
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict
 from typing import Any, Final, NamedTuple, get_origin
 
 from coterie.formats.file_archive import FileEntry
@@ -25,13 +26,21 @@ FRAME_BYTES_MAX: Final = 256 * 1024**2
 ITEM_BYTES_MAX: Final = 64 * 1024
 NAME_BYTES_MAX: Final = 16 * 1024
 """A zip file allows 64 KiB for a name, and escaping can triple it."""
+RESULT_ID_PATTERN: Final = "[0-9a-f]{0,32}"
 
 
 class Part(NamedTuple):
-    """A blob with a whole archive, or with a part of one that exceeds the limit of a blob."""
+    """A blob with a whole file, or with a part of one that exceeds the limit of a blob."""
 
     blob: Cid
     size: int
+
+
+class LargeFile(NamedTuple):
+    """A file whose `parts` have only its content, so that all files with that content share their blobs."""
+
+    entry: FileEntry
+    parts: tuple[Part, ...]
 
 
 class Row(NamedTuple):
@@ -40,6 +49,9 @@ class Row(NamedTuple):
     A small output follows the row: first `stdout_size` bytes of standard output, and then the contents of `files`.
     Otherwise, it is in the zip archive `parts`, where the standard output starts at `stdout_offset`. The rows of a
     group share an archive, whose files count as those of the row that `has_archived_files`.
+
+    Since version 2, a large file is in neither place, but in `large_files`, and a large standard output is in
+    `stdout_parts`. `OutputReader` reads all of these forms.
     """
 
     position: int
@@ -88,6 +100,15 @@ class Row(NamedTuple):
     is_withheld: bool = False
     """Whether it has failed because its result contains a secret. See `formats/result_guard.py`."""
 
+    large_files: tuple[LargeFile, ...] = ()
+    """Only a row that `has_archived_files` has them."""
+    stdout_parts: tuple[Part, ...] = ()
+    result_id: str = ""
+    """Identifies a result that has large content, as its blobs cannot, because other results can share them.
+
+    All rows of a group have the same.
+    """
+
     is_positional: bool = False
     """Whether it is encoded as an array, as in version 1. This is not a field of the encoding.
 
@@ -104,8 +125,30 @@ class Row(NamedTuple):
         return FAILED_STDOUT_MEMBER if self.error else STDOUT_MEMBER
 
     @property
+    def small_stdout_size(self) -> int:
+        """How much of the standard output follows the row, or is in the archive."""
+        return 0 if self.stdout_parts else self.stdout_size
+
+    @property
     def inline_size(self) -> int:
-        return 0 if self.parts else self.stdout_size + sum(entry.size for entry in self.files)
+        return 0 if self.parts else self.small_stdout_size + sum(entry.size for entry in self.files)
+
+    @property
+    def may_have_files(self) -> bool:
+        return bool(self.files) or self.has_archived_files
+
+    @property
+    def large_parts(self) -> tuple[Part, ...]:
+        return (*self.stdout_parts, *(part for file in self.large_files for part in file.parts))
+
+    @property
+    def blobs(self) -> tuple[Part, ...]:
+        return (*self.parts, *self.large_parts)
+
+    @property
+    def archive_key(self) -> str:
+        """Identifies the manifest's entry for the blobs of its result. It is empty if the result has none."""
+        return self.result_id or (self.parts[0].blob if self.parts else "")
 
     def to_json(self) -> object:
         """An object lacks the fields that have their defaults."""
@@ -116,8 +159,23 @@ class Row(NamedTuple):
         if files:
             fields["files"] = [dict(zip(_ENTRY_TYPES, entry, strict=True)) for entry in files]
         if self.parts:
-            fields["parts"] = [part._asdict() for part in self.parts]
+            fields["parts"] = _encode_parts(self.parts)
+        if self.stdout_parts:
+            fields["stdout_parts"] = _encode_parts(self.stdout_parts)
+        if self.large_files:
+            fields["large_files"] = [
+                {**asdict(entry), "parts": _encode_parts(parts)} for entry, parts in self.large_files
+            ]
         return fields
+
+
+def _encode_parts(parts: Iterable[Part]) -> list[dict[str, object]]:
+    return [part._asdict() for part in parts]
+
+
+def list_blobs(rows: Iterable[Row]) -> list[Part]:
+    """Return each blob that the rows name once."""
+    return list(dict.fromkeys(part for row in rows for part in row.blobs))
 
 
 _DEFAULTS: Final = Row._field_defaults
@@ -136,9 +194,9 @@ class Record(NamedTuple):
     def encode(self) -> bytes:
         return encode_frame(self.row.to_json(), self.data)
 
-    def iter_files(self) -> Iterator[tuple[FileEntry, io.BytesIO]]:
-        """Yield the files that follow the standard output in `data`. Those in an archive are not among them."""
-        start = self.row.stdout_size
+    def iter_inline_files(self) -> Iterator[tuple[FileEntry, io.BytesIO]]:
+        """Yield the files that follow the standard output in `data`. `OutputReader.iter_files` yields all files."""
+        start = self.row.small_stdout_size
         for entry in self.row.files:
             yield entry, io.BytesIO(self.data[start : start + entry.size])
             start += entry.size
@@ -180,7 +238,7 @@ def decode_record_untrusted(value: Any, data: bytes) -> Record:
 def decode_row_untrusted(value: Any) -> Row:
     row = decode_fields_untrusted(value, Row, _ROW_TYPES)
     files = tuple(decode_fields_untrusted(entry, FileEntry, _ENTRY_TYPES) for entry in row.files)
-    parts = tuple(decode_fields_untrusted(part, Part, _PART_TYPES) for part in row.parts)
+    parts = _decode_parts(row.parts)
     if min(row.position, row.stdout_size, row.stdout_offset, *(entry.size for entry in files)) < 0:
         raise BadMessage("a row has a negative number")
     if not all(map(_can_archive, files)):
@@ -189,7 +247,41 @@ def decode_row_untrusted(value: Any) -> Row:
         raise BadMessage("a row has both an archive and files of its own")
     if not all(type(line) is str and not find_line_problem(line) for line in row.added):
         raise BadMessage("a row adds an invalid item")
-    return row._replace(files=files, parts=parts, added=tuple(row.added), is_positional=isinstance(value, list))
+    row = row._replace(files=files, parts=parts, added=tuple(row.added), is_positional=isinstance(value, list))
+    if (row.large_files, row.stdout_parts, row.result_id) == ((), (), ""):
+        return row
+    return _decode_large_content(row)
+
+
+def _decode_parts(values: object) -> tuple[Part, ...]:
+    if not isinstance(values, list | tuple):
+        raise BadMessage("a file lacks its parts")
+    return tuple(decode_fields_untrusted(part, Part, _PART_TYPES) for part in values)
+
+
+def _decode_large_content(row: Row) -> Row:
+    if row.is_positional:
+        raise BadMessage("a row of version 1 has large content")
+    if not re.fullmatch(RESULT_ID_PATTERN, row.result_id):
+        raise BadMessage("a row has an invalid result_id")
+    row = row._replace(
+        large_files=tuple(map(_decode_large_file, row.large_files)), stdout_parts=_decode_parts(row.stdout_parts)
+    )
+    if row.stdout_parts and sum(part.size for part in row.stdout_parts) != row.stdout_size:
+        raise BadMessage("an item's output does not have the size that its row states")
+    if row.large_files and not row.has_archived_files:
+        raise BadMessage("a row has the large files of another")
+    return row
+
+
+def _decode_large_file(value: object) -> LargeFile:
+    if not isinstance(value, dict):
+        raise BadMessage("a large file is not an object")
+    entry = decode_fields_untrusted(value, FileEntry, _ENTRY_TYPES)
+    parts = _decode_parts(value.get("parts"))
+    if not _can_archive(entry) or entry.size <= 0 or sum(part.size for part in parts) != entry.size:
+        raise BadMessage("a row has an invalid file")
+    return LargeFile(entry, parts)
 
 
 def find_line_problem(line: str) -> str:

@@ -192,9 +192,12 @@ def _add_query_routes(routes: Routes, daemon: Daemon, version: str) -> None:
         return views.RunStepsView(await daemon.fetch_steps(run, summaries))
 
     @routes.get("/v1/workflows/{run}/artifacts", DASHBOARD, READER)
-    async def artifacts(run: str) -> views.ArtifactsView:
-        """List the artifacts that a run has produced so far."""
-        return views.ArtifactsView(await daemon.list_artifacts(run))
+    async def artifacts(run: str, build: bool = True) -> views.ArtifactsView:
+        """List the artifacts that a run has produced so far.
+
+        The zip files of a list's large results are built first, which reads them all. `build=false` omits those.
+        """
+        return views.ArtifactsView(await daemon.list_artifacts(run, builds=build))
 
     @routes.get("/v1/workflows/{run}/copies")
     async def copies(run: str) -> views.CopiesView:

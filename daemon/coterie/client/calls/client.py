@@ -127,8 +127,13 @@ class Client(ExecutionCalls, TaskCalls):
         return self.get(f"/v1/workflows/{quote_segment(prefix)}/steps", summaries=summaries)
 
     def artifacts(self, prefix: str) -> ArtifactsDocument:
-        """Return the artifacts of a run's jobs."""
-        return self.get(f"/v1/workflows/{quote_segment(prefix)}/artifacts")
+        """Return the artifacts of a run's jobs. The daemon first builds those of a list's large results."""
+        return self.get(f"/v1/workflows/{quote_segment(prefix)}/artifacts", timeout_s=ARTIFACT_TIMEOUT_S)
+
+    def list_stored_artifacts(self, prefix: str) -> set[str]:
+        """Return the names of a run's artifacts, without those that the daemon would have to build."""
+        listing: ArtifactsDocument = self.get(f"/v1/workflows/{quote_segment(prefix)}/artifacts", build=False)
+        return {artifact["name"] for artifact in listing["artifacts"]}
 
     def artifact(self, prefix: str, name: str) -> Generator[bytes]:
         """Stream an artifact's zip file. The daemon may first fetch it from another peer."""

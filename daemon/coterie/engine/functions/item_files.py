@@ -11,9 +11,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import IO, Final
 
-from coterie.formats.file_archive import FileEntry, iter_entries
+from coterie.formats.file_archive import FileEntry
 from coterie.lists.reading import Cursor, ListSource, OutputReader, read_page
-from coterie.lists.records import Part, Record
+from coterie.lists.records import Record, Row
 from coterie.system.directories import fold_name, require_distinct_names
 
 _ARTIFACT: Final = re.compile(r"(?P<job>.+)\.item-(?P<position>[0-9]{1,8})")
@@ -34,7 +34,7 @@ class ItemFiles:
         self._names: dict[str, str] = {}
         """The first spelling of each name that has been written."""
         self._added: set[int] = set()
-        self._archives: dict[int, tuple[Part, ...]] = {}
+        self._unfetched: dict[int, Row] = {}
         """Of the added items whose files have not been fetched yet."""
         self._pages: dict[int, Cursor] = {}
         """Where the records of the other items are, as far as the list has been searched."""
@@ -43,25 +43,23 @@ class ItemFiles:
     def add(self, record: Record) -> None:
         """Keep the files of a record that is at hand."""
         row = record.row
-        if row.position in self._added or not (row.files or row.parts):
+        if row.position in self._added or not row.may_have_files:
             return
         self._added.add(row.position)
-        if row.parts:
-            self._archives[row.position] = row.parts
-        for entry, content in record.iter_files():
+        if row.has_archived_files:
+            self._unfetched[row.position] = row._replace(files=())
+        for entry, content in record.iter_inline_files():
             self._write(entry, content)
 
     def extract(self, position: int) -> None:
         if position not in self._added:
             for record in self._read_page_of(position):
                 self.add(record)
-        if position in self._archives:
+        if position in self._unfetched:
             with closing(OutputReader(self._source)) as outputs:
-                archive = outputs.open_archive(self._archives[position])
-                for entry, info in iter_entries(archive):
-                    with archive.open(info) as content:
-                        self._write(entry, content)
-            del self._archives[position]
+                for entry, content in outputs.iter_files(Record(self._unfetched[position])):
+                    self._write(entry, content)
+            del self._unfetched[position]
 
     def _read_page_of(self, position: int) -> Iterator[Record]:
         while position not in self._pages:

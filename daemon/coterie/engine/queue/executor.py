@@ -110,10 +110,7 @@ class _LaneServer(MapExecutor):
             control.send(FromExecutor.READY, is_serial=self._trees.is_serial)
 
     async def _serve(self, calls: ItemCalls, connection: Connection) -> None:
-        exchange = Path(self._settings["exchange"])
-        results = Results(
-            connection, exchange, self._settings["part_bytes"], self._work.temporary, print_line, self._guard
-        )
+        results = Results(connection, self._settings, self._work.temporary, print_line, self._guard)
         for warning in self._warnings:
             connection.send(FromExecutor.NOTICE, topic=warning, text=warning)
         try:

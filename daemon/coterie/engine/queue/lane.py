@@ -181,7 +181,7 @@ class Lane:
         return guard is not None and bool(guard.finder.find([output]))
 
     def _collect(self, row: Row, output: bytes, outbox: Path, scan: Scan) -> tuple[Row, Record | None]:
-        """Return the row, and its record unless that has been sent as an archive."""
+        """Return the row, and its record unless that has been sent because it names blobs."""
         results = self._results
         results.clear()
         results.stdout.write(output)
@@ -190,10 +190,7 @@ class Lane:
         results.keep(row._replace(stdout_copy=copy), 0)
         needs_archive = scan.left and not self._left.rules.is_strict  # a client of 0.7.0 overlooks them only there
         with results.check(outbox, scan) as checked:
-            record = None if needs_archive else results.read_small(outbox, checked)
-            if record is None:
-                return results.send_archive(outbox, checked)[0], None
-        return record.row, Record(record.row._replace(stdout_copy=""), record.data)
+            return results.send(outbox, checked, may_inline=not needs_archive)
 
 
 def _scan(outbox: Path) -> tuple[Scan, set[str]]:

@@ -7,7 +7,7 @@ from pathlib import PurePosixPath
 from typing import IO, Final
 from zipfile import ZipFile, ZipInfo
 
-from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, build_info, deflate, iter_entries, read_range
+from coterie.formats.file_archive import CHUNK_BYTES, FileEntry, build_info, deflate, read_range
 from coterie.lists.reading import OutputReader
 from coterie.lists.records import STDOUT_MEMBER, Record
 from coterie_protocols.errors import UserError
@@ -50,7 +50,7 @@ def iter_archive(records: Iterable[Record], outputs: OutputReader, stdout: IO[by
                     yield sink.take()
 
         for record in records:
-            for entry, content in _iter_files(record, outputs):
+            for entry, content in outputs.iter_files(record):
                 info = _name_member(archive, entry, record.row.number)
                 if info is not None:
                     yield from add(info, iter(partial(content.read, CHUNK_BYTES), b""))
@@ -61,15 +61,6 @@ def iter_archive(records: Iterable[Record], outputs: OutputReader, stdout: IO[by
             info.file_size = size
             yield from add(info, read_range(stdout, 0, size))
     yield sink.take()
-
-
-def _iter_files(record: Record, outputs: OutputReader) -> Iterator[tuple[FileEntry, IO[bytes]]]:
-    if record.row.has_archived_files:
-        source = outputs.open_archive(record.row.parts)
-        for entry, info in iter_entries(source):
-            with source.open(info) as content:
-                yield entry, content
-    yield from record.iter_files()
 
 
 def _name_member(archive: ZipFile, entry: FileEntry, number: int) -> ZipInfo | None:

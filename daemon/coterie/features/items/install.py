@@ -19,6 +19,7 @@ from coterie.cluster.repair.exchange import RepairClient
 from coterie.cluster.retention.undelivered import explain_lack_of_room
 from coterie.cluster.shared_blobs import parse_user_cid
 from coterie.features.host import FeatureHost, ListResults
+from coterie.features.items.artifacts import ListArtifacts
 from coterie.features.items.dispatcher.job import DispatcherJobs
 from coterie.features.items.downloads import FailedItemView, ListDownloads
 from coterie.features.items.journal.journal import Cursor
@@ -63,6 +64,7 @@ def install(host: FeatureHost) -> None:
     )
     pilots = PilotServices(service, host.run_blobs, LentSlots(node))
     reader = ResultReader(service, journals)
+    artifacts = ListArtifacts(reader, host.settings.data_dir, host.settings.blob_bytes_max)
 
     def find_task(task: StartTask) -> Callable[[LogWriter, ArtifactStore], Awaitable[TaskResult]] | None:
         return partial(dispatchers.run, task) if _find_list(node, task.run, task.task) else None
@@ -78,9 +80,9 @@ def install(host: FeatureHost) -> None:
             job=job,
         )
 
-    async def list_artifacts(run: Run) -> list[Artifact]:
+    async def list_artifacts(run: Run, should_build: Callable[[str], bool]) -> list[Artifact]:
         tasks = [spec.id for spec in run.specs.values() if is_dispatcher(spec)]
-        return [artifact for task in tasks for artifact in await reader.list_artifacts(run, task)]
+        return [artifact for task in tasks for artifact in await artifacts.find(run, task, should_build)]
 
     async def read_page(run: str, job: str, count: int, writer: str) -> bytes:
         return await reader.read(_get_list(node, run, job), job, Cursor(count, writer), follows=False)

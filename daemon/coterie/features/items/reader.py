@@ -1,6 +1,6 @@
 """Serves the committed results of a list to this machine's clients, from wherever they are."""
 
-from collections.abc import AsyncGenerator, Iterator
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from dataclasses import asdict, dataclass, field
 from io import BytesIO
@@ -218,17 +218,11 @@ class ResultReader:
         await self.fetch(run, Cid(blob))
         return await self.journals.run_blobs.blobs.materialize(Cid(blob))
 
-    async def list_artifacts(self, run: Run, task: str) -> list[Artifact]:
-        """Present the blobs of a finished list under the names of artifacts that the manual documents."""
-        manifest = self.journals.find_manifest(run, task)
-        if manifest is None:
-            return []
-        try:
-            journal = (await self._load(run, task)).journal
-        except (TryLater, BadMessage):  # the download then says why, whereas an empty list would pass for no output
-            return [Artifact(_name_files(task, 1, 1), manifest.blob, manifest.size_bytes)]
+    async def read_manifest(self, run: Run, task: str) -> Manifest:
+        """The dispatcher must have left one. Also raise BadMessage."""
+        journal = (await self._load(run, task)).journal
         assert journal is not None, "a manifest is a journal"
-        return list(_iter_artifacts(task, journal.manifest))
+        return journal.manifest
 
 
 def _encode(records: list[Record]) -> bytes:
@@ -242,16 +236,3 @@ def _explain_missing(node: Node, run: Run, error: TryLater) -> UserError:
         f"some of the run's results are unavailable: {error.message}",
         f"start the machines that have them, or run it again: coterie rerun {run.id}",
     )
-
-
-def _iter_artifacts(task: str, manifest: Manifest) -> Iterator[Artifact]:
-    archives = [(archive.items.start, archive.parts) for archive in manifest.archives]
-    segments = [(segment.first, (segment.blob,)) for segment in manifest.segments if segment.first is not None]
-    for number, (_, parts) in enumerate(sorted([*archives, *segments], key=lambda entry: entry[0]), 1):
-        for part_number, part in enumerate(parts, 1):
-            yield Artifact(_name_files(task, number, part_number), part.cid, part.size)
-
-
-def _name_files(task: str, number: int, part: int) -> str:
-    name = f"{task}.batch-{number:03}.files"
-    return name if part == 1 else f"{name}.part-{part}"

@@ -2,6 +2,7 @@
 
 import stat
 from io import BytesIO
+from zipfile import ZipFile
 
 import pytest
 from hypothesis import given, settings
@@ -11,7 +12,7 @@ from coterie.features.items.journal.journal import Cursor, Journal
 from coterie.features.items.journal.manifest import Blob, Manifest, decode_manifest_untrusted, read_manifest_untrusted
 from coterie.features.items.journal.segments import read_segment_untrusted, write_segment
 from coterie.formats.file_archive import FileEntry
-from coterie.lists.records import Part, Record, Row, iter_records_untrusted
+from coterie.lists.records import LargeFile, Part, Record, Row, iter_records_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
 
@@ -41,6 +42,18 @@ def build_record(position, error=""):
 def build_archived(position):
     parts = (Part(compute_file_cid(bytes([position])), 1),)
     return Record(Row(position, "item", 0, "", 1, 2, 1, parts=parts, has_archived_files=True))
+
+
+def build_large(position, *contents: bytes, result_id=""):
+    """It has an inline standard output, an inline file, and a large file for each of `contents`."""
+    large = tuple(
+        LargeFile(
+            FileEntry(f"out/{content.hex()}", FILE, 1, len(content)), (Part(compute_file_cid(content), len(content)),)
+        )
+        for content in contents
+    )
+    row = Row(position, "item", 0, "", 1, 2, 3, (FileEntry("out/small", FILE, 1, 2),), has_archived_files=True)
+    return Record(row._replace(large_files=large, result_id=result_id or f"{position:02}"), b"out%02d" % position)
 
 
 def start_journal(*records):
@@ -153,3 +166,35 @@ def test_a_rerun_repeats_only_the_items_whose_blobs_are_lost():
 
     assert list_finished(journal) == [2, 4]
     assert journal.read(Cursor())[0].archives == (build_archived(4).row.parts[0].blob,)
+
+
+def test_a_lost_blob_drops_only_its_results_although_others_share_their_first_blob():
+    journal = start_journal(build_large(0, b"shared", b"lost"), build_large(1, b"shared", b"safe"), build_record(2))
+    journal.drop({compute_file_cid(b"lost")})
+    journal.take_over("rerun", 2)
+    assert list_finished(journal) == [1, 2]
+
+    journal.append([build_large(0, b"shared", b"lost", result_id="ff")])
+    assert [row.result_id for row, _ in journal.read(Cursor())[1]] == ["01", "", "ff"]
+
+
+def test_a_group_is_dropped_with_the_large_output_of_any_of_its_items():
+    first = build_archived(0).row._replace(result_id="0a")
+    output = (Part(compute_file_cid(b"x"), 1),)
+    journal = start_journal(
+        Record(first), Record(first._replace(position=1, has_archived_files=False, stdout_parts=output))
+    )
+    assert list_finished(journal) == [0, 1]
+    journal.drop({output[0].blob})
+    assert list_finished(journal) == []
+    assert journal.read(Cursor())[1] == []
+
+
+def test_a_segment_has_the_inline_output_of_a_large_result_but_does_not_present_it():
+    records = [build_large(2, b"a"), build_record(1), build_large(0, b"b")]
+    file = BytesIO()
+    write_segment(file, records)
+    assert read_segment_untrusted(file) == records
+    with ZipFile(file) as archive:
+        assert archive.read("stdout/data") == records[1].data
+        assert "files/out/small" not in archive.namelist()

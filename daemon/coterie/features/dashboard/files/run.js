@@ -187,7 +187,7 @@ function Jobs({ run, steps, getPeerName }) {
 }
 
 function useArtifacts(run) {
-  const { data } = useLiveQuery(LINK ? null : `/v1/workflows/${run.run}/artifacts`, (change) => change.runs.includes(run.run));
+  const { data } = useLiveQuery(LINK ? null : `/v1/workflows/${run.run}/artifacts?build=false`, (change) => change.runs.includes(run.run));
   return data?.artifacts ?? [];
 }
 

@@ -1,6 +1,6 @@
 """`coterie output --left DIR`: fetches the files that a run has kept, because no option brought them back."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
@@ -37,7 +37,7 @@ def fetch_left_files(client: Client, run: "RunDocument", target: Path, scratch: 
     target = target.resolve()
     target.mkdir(parents=True, exist_ok=True)
     files = LocalFiles(Destination(str(target.parent), [target.name]), force)
-    artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
+    artifacts = client.list_stored_artifacts(run["run"])
     delivery = Delivery(client, run["run"], artifacts, files, StandardOutput(), scratch)
     count = 0
     with delivery.open():
@@ -78,11 +78,8 @@ def _iter_files(delivery: Delivery, run: "RunDocument") -> Iterator[tuple[str, _
             for records in ListReader(source, spool, lambda _: None, is_ordered=False).iter_rest():
                 for record in records:
                     row = record.row
-                    files: Iterable[_File] = record.iter_files()
-                    if row.has_archived_files:
-                        files = _iter_archive(outputs.open_archive(row.parts))
                     number = number_item(row.position, row.shift, is_map=job != STEP)
-                    yield from ((f"{prefix}{number}/", file) for file in files)
+                    yield from ((f"{prefix}{number}/", file) for file in outputs.iter_files(record))
 
 
 def _iter_archive(archive: ZipFile) -> Iterator[_File]:

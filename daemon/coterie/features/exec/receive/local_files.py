@@ -26,6 +26,7 @@ JOURNAL_SUFFIXES: Final = (*WRITE_AHEAD_SUFFIXES, "-shm", "-journal")
 NOTES_KEPT_MAX: Final = 200
 _DIRECTORY: Final = "directory"
 """Takes the place of a digest."""
+_HOLE: Final = bytes(CHUNK_BYTES)
 
 
 class Notes(list[str]):
@@ -233,12 +234,15 @@ class LocalFiles:
         return path
 
     def _write_draft(self, entry: FileEntry, content: IO[bytes], parent: int) -> str:
-        """Return the digest."""
+        """Return the digest. Long runs of zeros become holes, so a sparse file stays sparse."""
         digest = hashlib.sha256()
         with open(os.open(self._draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent), "wb") as file:
             while chunk := content.read(CHUNK_BYTES):
                 digest.update(chunk)
-                file.write(chunk)
+                if chunk == _HOLE:
+                    file.truncate(file.seek(len(chunk), os.SEEK_CUR))
+                else:
+                    file.write(chunk)
             file.flush()
             self._set_metadata(file.fileno(), entry)
         return digest.hexdigest()

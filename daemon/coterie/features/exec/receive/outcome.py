@@ -89,7 +89,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         print_message("hint: add --stdin to send it, or </dev/null if the command needs none")
         print_message(f"for its results without any input: {format_output(run['run'])}")
         return 1
-    artifacts = {artifact["name"] for artifact in client.artifacts(run["run"])["artifacts"]}
+    artifacts = client.list_stored_artifacts(run["run"])
     artifacts.discard(ATTRIBUTES_ARTIFACT)  # every run starts with it
     failures: list[Failure] = []
     names: list[str] = []

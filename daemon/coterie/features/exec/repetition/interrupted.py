@@ -66,7 +66,7 @@ class UndeliveredResults:
                 self.recipe = run_list.recipe
                 is_finished = self.recipe is not None and (row.is_final or not row.error)
                 if is_finished and self.recipe and not done.record.has_result(row, self._first_run, self.recipe):
-                    rows.append(row._replace(files=(), stdout_copy="", stderr_tail=""))
+                    rows.append(row._replace(files=(), large_files=(), stdout_copy="", stderr_tail=""))
             if self.recipe is not None and rows:
                 done.append(done.record.add_dependencies(self.recipe, reader.opened))
             self.rows = rows

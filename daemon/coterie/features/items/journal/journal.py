@@ -25,7 +25,7 @@ from coterie.features.items.journal.manifest import (
 )
 from coterie.formats.map_progress import FAILURES_MAX, TEXT_CHARS_MAX, FailedItem, NamedItem
 from coterie.lists.opened import decode_names
-from coterie.lists.records import Record, Row
+from coterie.lists.records import Record, Row, list_blobs
 from coterie.lists.tallies import count_by_machine, count_failure, extend_history, number_item, shorten_text
 from coterie_protocols.names import Cid
 
@@ -59,7 +59,7 @@ class Excerpt:
     segment: Blob | None = None
     skipped: int = 0
     archives: tuple[str, ...] = ()
-    """The first blob of each archive that the segment's rows may name. Any other has been lost, and repeated."""
+    """The key of each archive that the segment's rows may name. Any other has been lost, and repeated."""
     listed: int = 0
     skipped_items: int = 0
     opened: tuple[str, ...] | None = None
@@ -179,7 +179,7 @@ class Journal:
 
     def seal(self, blob: Blob) -> None:
         """Replace the tail by the segment that has its records."""
-        first = min((row.position for row, _ in self.tail if not row.parts), default=None)
+        first = min((row.position for row, _ in self.tail if not row.archive_key), default=None)
         succeeded = encode_spans(_list_succeeded(self.tail))
         adds = any(row.added for row, _ in self.tail)
         self.manifest.segments.append(Segment(blob, len(self.tail), first, succeeded, adds))
@@ -195,11 +195,11 @@ class Journal:
         for segment in manifest.segments:
             end = start + segment.count
             if first < end:
-                archives = tuple(item.parts[0].cid for item in manifest.archives if start <= item.record < end)
+                archives = tuple(item.key for item in manifest.archives if start <= item.record < end)
                 excerpt = self._describe(end, size, cursor)
                 return replace(excerpt, segment=segment.blob, skipped=first - start, archives=archives), []
             start = end
-        kept = {archive.parts[0].cid for archive in manifest.archives if archive.record >= start}
+        kept = {archive.key for archive in manifest.archives if archive.record >= start}
         return self._describe(size, size, cursor), select_intact(self.tail[first - start :], kept)
 
     def _describe(self, count: int, size: int, previous: Cursor) -> Excerpt:
@@ -225,28 +225,33 @@ def _hash_names(names: Sequence[str]) -> str:
 
 
 def select_intact(records: Sequence[Record], archives: Container[str]) -> list[Record]:
-    return [record for record in records if not record.row.parts or record.row.parts[0].blob in archives]
+    return [record for record in records if not record.row.archive_key or record.row.archive_key in archives]
 
 
 def _list_succeeded(records: Sequence[Record]) -> tuple[Span, ...]:
-    return tuple(build_spans(row.position for row, _ in records if not row.is_repeated and not row.parts))
+    return tuple(build_spans(row.position for row, _ in records if not row.is_repeated and not row.archive_key))
 
 
 def _iter_archives(rows: Sequence[Row], record: int) -> Iterator[Archive]:
     """The rows of a group are adjacent, and only the first has its files."""
     starts = [number for number, row in enumerate(rows) if row.has_archived_files]
     for start, end in zip(starts, [*starts[1:], len(rows)], strict=False):
-        parts, sharing = next(groupby(rows[start:end], key=lambda row: row.parts))
+        first = rows[start]
+        sharing = list(next(groupby(rows[start:end], key=lambda row: row.archive_key))[1])
         positions = [row.position for row in sharing]
-        blobs = tuple(Blob(*part) for part in parts)
-        yield Archive(blobs, Span(min(positions), max(positions) + 1), rows[start].is_repeated, record + start)
+        parts = list_blobs(sharing) if first.result_id else first.parts  # a zip file can repeat a part
+        items = Span(min(positions), max(positions) + 1)
+        yield Archive(tuple(Blob(*part) for part in parts), items, first.is_repeated, record + start, first.result_id)
 
 
 def _measure_output(row: Row) -> int:
     """An archive counts with its compressed size."""
-    if row.parts:
-        return sum(part.size for part in row.parts) if row.has_archived_files else 0
-    return row.inline_size - (row.stdout_size if row.error else 0)
+    large_size = sum(file.entry.size for file in row.large_files)
+    if row.stdout_parts and not row.error:
+        large_size += row.stdout_size
+    if not row.parts:
+        return large_size + row.inline_size - (row.small_stdout_size if row.error else 0)
+    return large_size + (sum(part.size for part in row.parts) if row.has_archived_files else 0)
 
 
 def _describe_failure(row: Row, *, is_json: bool) -> FailedItem:

@@ -13,7 +13,7 @@ from pydantic import Field, TypeAdapter, ValidationError
 from coterie.cluster.repair.local_files import BlobCid
 from coterie.formats.map_progress import ErrorGroup, FailedItem, MachineShare
 from coterie.lists.plan import KNOWN_ITEMS_MAX, VERSION
-from coterie.lists.records import Row
+from coterie.lists.records import RESULT_ID_PATTERN, Row
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 
@@ -38,26 +38,35 @@ class Blob:
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """A blob with `count` records. `first` is the least position among those that have no archive."""
+    """A blob with `count` records. `first` is the least position among those that have no blobs."""
 
     blob: Blob
     count: Annotated[int, Field(ge=1)]
     first: _Position | None
     succeeded: Annotated[str, Field(pattern=r"^([0-9]{1,8}(:[0-9]{1,8})?,)*$")]
-    """The items that need no further try, apart from those that have an archive. See `encode_spans`."""
+    """The items that need no further try, apart from those that have blobs. See `encode_spans`."""
     adds: bool = False
     """Whether any of its rows adds items."""
 
 
 @dataclass(frozen=True, slots=True)
 class Archive:
-    """The output of an item or a group that is too large for its records."""
+    """The blobs with the output of an item or a group that is too large for its records.
+
+    Without a `result_id`, the `parts` form one zip file. With one, only the records say what each of them contains.
+    """
 
     parts: Annotated[tuple[Blob, ...], Field(min_length=1)]
     items: Span
     is_repeated: bool
     record: Annotated[int, Field(ge=0)]
     """The number of its first record in the journal."""
+    result_id: Annotated[str, Field(pattern=f"^{RESULT_ID_PATTERN}$")] = ""
+
+    @property
+    def key(self) -> str:
+        """The `archive_key` of its rows."""
+        return self.result_id or self.parts[0].cid
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,9 +154,12 @@ def read_manifest_untrusted(path: Path) -> Manifest:
 
 def require_valid_archive(row: Row) -> None:
     """Raise BadMessage if a manifest that names the archive of a row could not be decoded again."""
-    if row.has_archived_files and not row.parts:
+    blobs = row.blobs
+    if (row.has_archived_files or row.result_id) and not blobs:
         raise BadMessage("a row lacks its archive")
-    for part in row.parts:
+    if row.large_parts and not row.result_id:
+        raise BadMessage("a row with large content lacks its result_id")
+    for part in blobs:
         blob_cid_from_text_untrusted(part.blob)
         if part.size < 0:
             raise BadMessage("a row has a negative number")

@@ -19,20 +19,25 @@ from coterie.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, Record, R
 from coterie_protocols.errors import BadMessage
 
 ROWS_MEMBER: Final = "rows.json"
+OTHER_DATA_MEMBER: Final = "other.bin"
+"""The bytes of the records that also have blobs. Those have separate artifacts, and none of their output is in two."""
 SEGMENT_BYTES_MAX: Final = 1024**3
 """Of its unpacked content. The dispatcher seals much less, but another member could claim any size."""
 
 
 def write_segment(file: IO[bytes], records: Sequence[Record]) -> None:
-    inline = sorted((record for record in records if not record.row.parts), key=lambda record: record.row.position)
+    inline = [record for record in records if not record.row.archive_key]
+    inline.sort(key=lambda record: record.row.position)
     with ZipFile(file, "w") as archive:
         _add_bytes(archive, ROWS_MEMBER, json.dumps([record.row.to_json() for record in records]).encode())
         for member in (STDOUT_MEMBER, FAILED_STDOUT_MEMBER):
             outputs = (data[: row.stdout_size] for row, data in inline if row.stdout_member == member)
             _add_bytes(archive, member, b"".join(outputs))
+        if other_data := b"".join(data for row, data in records if row.archive_key):
+            _add_bytes(archive, OTHER_DATA_MEMBER, other_data)
         names: set[str] = set()
         for record in inline:
-            for entry, content in record.iter_files():
+            for entry, content in record.iter_inline_files():
                 name = escape_name(entry.name)
                 suffix = _choose_suffix(name, record.row.position, names)
                 if not (suffix and entry.is_directory):
@@ -88,15 +93,16 @@ def _read_records(archive: ZipFile) -> list[Record]:
     outputs = {member: io.BytesIO(archive.read(member)) for member in (STDOUT_MEMBER, FAILED_STDOUT_MEMBER)}
     files = (archive.read(info) for entry, info in iter_entries(archive) if not entry.is_directory)
 
+    other_data = io.BytesIO(archive.read(OTHER_DATA_MEMBER) if OTHER_DATA_MEMBER in archive.NameToInfo else b"")
+
     def read_data(row: Row) -> bytes:
         contents = (next(files, b"") for entry in row.files if not entry.is_directory)
-        data = b"".join((outputs[row.stdout_member].read(row.stdout_size), *contents))
-        if len(data) != row.inline_size:
-            raise BadMessage("a segment lacks the output of an item")
-        return data
+        return b"".join((outputs[row.stdout_member].read(row.stdout_size), *contents))
 
-    records = list(map(Record, rows))
+    records = [Record(row, other_data.read(row.inline_size) if row.archive_key else b"") for row in rows]
     for number in sorted(range(len(rows)), key=lambda number: rows[number].position):
-        if not rows[number].parts:
+        if not rows[number].archive_key:
             records[number] = Record(rows[number], read_data(rows[number]))
+    if any(len(data) != row.inline_size for row, data in records):
+        raise BadMessage("a segment lacks the output of an item")
     return records

@@ -13,10 +13,13 @@ from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
+from coterie.features.items.versions import get_list_version
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
 from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, Separation
+from coterie.lists.records import Part
 from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, LimitExceeded, SupervisorLost
 from coterie.sandbox.output_reader import OutputListener
+from coterie.system.file_range import FileRange
 from coterie_protocols.names import PILOT_ACTION
 from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.lists.jobs import find_dispatcher
@@ -32,7 +35,7 @@ async def run_pilot_step(
     module = get_required_input(call, EXECUTOR_INPUT)
     async with listen_to_job(call, SOCKET_VARIABLE, {}) as listener, trio.open_nursery() as nursery:
         settings = {
-            "exchange": call.exchange.get_path(""),
+            "list_version": get_list_version(assignment.run, assignment.dispatcher),
             "part_bytes": part_bytes,
             "memory": memory,
             "is_serial": assignment.is_serial,
@@ -41,7 +44,7 @@ async def run_pilot_step(
         }
         variables = {**call.variables, **call.env, SETTINGS_VARIABLE: json.dumps(settings)}
         command = JobCommand((sys.executable, "-P", "-m", module, "executor"), variables, call.source_dir)
-        store = partial(services.run_blobs.store, run=assignment.run.id, account=assignment.account)
+        store = partial(_store_part, services, assignment)
         with closing(SandboxedExecutor(call, listener, store)) as executor:
             nursery.start_soon(_run_process, call, command, executor)
             departure = await Pilot(services, assignment, executor, executor.mask).run()
@@ -50,6 +53,11 @@ async def run_pilot_step(
         call.outputs["problem"] = str(departure)
         raise ActionFailed(str(departure))
     raise departure
+
+
+async def _store_part(services: PilotServices, assignment: Assignment, content: FileRange) -> Part:
+    file = await services.run_blobs.store_range(content, assignment.run.id, assignment.account)
+    return Part(file.cid, file.size)
 
 
 def _find_assignment(services: PilotServices, call: ActionCall, job: RunningJob) -> Assignment:

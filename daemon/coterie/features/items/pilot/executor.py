@@ -29,7 +29,7 @@ class Executor(Protocol):
     async def run_lease(self, progress: Progress, reports: Reports, *, stops_at_failure: bool) -> None:
         """Run some or all tries of a lease in its lane, in order, and add their verdicts and records to `progress`.
 
-        If a try takes long, report the earlier ones and give the later ones back. A record that has an archive must be
+        If a try takes long, report the earlier ones and give the later ones back. A record that names blobs must be
         the last, because its report has to wait for a copy.
 
         Raise CannotStartItems, ExecutorKilled, TryStrayed, or UserError if the items should go elsewhere.

@@ -34,7 +34,7 @@ from coterie.features.items.service import ItemsService
 from coterie.features.items.versions import get_list_version
 from coterie.lists.executor_frames import Separation
 from coterie.lists.plan import Item
-from coterie.lists.records import Record, Row
+from coterie.lists.records import Record, Row, list_blobs
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Saved
@@ -49,7 +49,7 @@ RECONNECT_S: Final = 0.5
 LAST_COMMIT_S_MAX: Final = 30.0
 """How long a pilot that is leaving waits for its last results to be committed."""
 COPYING_MAX: Final = 4
-"""While this many archives are being copied to other machines, a lane that has another one waits."""
+"""While this many results are being copied to other machines, a lane that has another one waits."""
 KILLED_EXIT_CODE: Final = 137
 STRAYED_RUNS_MAX: Final = 256
 _SLOWED: Final = Notice(
@@ -273,7 +273,7 @@ class Pilot:
                 if lane.permit is not None and self._may_start(progress):
                     lane.has_group = progress.lease.step in (Step.OPEN_GROUP, Step.CONTINUE_GROUP)
                     await self._execute(progress)
-                if progress.records and progress.records[-1].row.parts:
+                if progress.has_blobs:
                     pool.release(lane.permit)
                     await self._copying.acquire()
                     if any(record.row.left_advice for record in progress.records):  # no further item may start
@@ -354,9 +354,9 @@ class Pilot:
         self._leave(CannotStartItems(reason) if self._killed_count == 1 else TryLater(reason))
 
     async def _copy_and_report(self, progress: Progress) -> None:
-        """The dispatcher commits a row without looking at its archive, so that must be on two machines first."""
+        """The dispatcher commits a row without looking at its blobs, so those must be on two machines first."""
         try:
-            for part in progress.records[-1].row.parts:
+            for part in list_blobs(record.row for record in progress.records):
                 await self._services.run_blobs.copy(part.blob, self._assignment.run.id)
         except UserError as error:
             progress.verdicts = {}

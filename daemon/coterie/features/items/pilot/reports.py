@@ -25,6 +25,11 @@ class Progress:
     is_cut_short: bool = False
     """Whether tries that have no verdict may have started."""
 
+    @property
+    def has_blobs(self) -> bool:
+        """Whether its next report has to wait for copies."""
+        return any(record.row.archive_key for record in self.records)
+
 
 @dataclass(frozen=True, slots=True)
 class _Sent:
@@ -40,7 +45,7 @@ class Reports:
     """
 
     def __init__(self, version: int) -> None:
-        self._is_positional = version == 1
+        self.is_positional = version == 1
         self.outbox = Outbox()
         self.requests: dict[int, Request] = {}
         """The unanswered ones, by their numbers."""
@@ -84,7 +89,7 @@ class Reports:
             progress.retries,
             progress.is_cut_short,
         )
-        records = (Record(row._replace(is_positional=self._is_positional), data) for row, data in progress.records)
+        records = (Record(row._replace(is_positional=self.is_positional), data) for row, data in progress.records)
         data = b"".join(record.encode() for record in records)
         self._uncommitted.append(_Sent(lease, report, data))
         self._send(report, data)

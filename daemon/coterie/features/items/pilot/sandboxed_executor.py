@@ -1,15 +1,13 @@
 """Talks to the executor process in a job's sandbox. Nothing that it sends is trusted, and its texts are masked here."""
 
-import re
+import secrets
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, fields
-from pathlib import Path
 from typing import Any, Final
 
 import trio
 
 from coterie.actions.runner.built_in.action import ActionCall
-from coterie.actions.runner.files.exchange import UnexpectedFile
 from coterie.engine.retry import DELAY_S_MAX
 from coterie.features.items.ledger.leases import Retry, Try, Verdict
 from coterie.features.items.ledger.ledger import PAUSE_S_MAX
@@ -20,18 +18,18 @@ from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, Separation, ToExecutor
 from coterie.lists.fields import parse_json_untrusted
-from coterie.lists.records import Part, Record, Row, decode_record_untrusted, decode_row_untrusted, encode_frame
+from coterie.lists.records import Part, Record, Row, decode_record_untrusted, encode_frame
+from coterie.system.file_range import FileRange
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.names import Cid
 
 ERROR_CHARS_MAX: Final = 1000
 TOPICS_MAX: Final = 16
+RESULT_ID_BYTES: Final = 8
 LEASE_BYTES_MAX: Final = 64 * INLINE_BYTES_MAX
 EXIT_WAIT_S_MAX: Final = 15.0
 """How long a lane whose socket has closed waits to learn why."""
 _TRY_FIELDS: Final = tuple(field.name for field in fields(Try))
-_PART_NAME: Final = re.compile(r"results-[0-9a-f]{32}")
-_MALFORMED: Final = (BadMessage, KeyError, TypeError, ValueError, OverflowError, UnexpectedFile)
+_MALFORMED: Final = (BadMessage, KeyError, TypeError, ValueError, OverflowError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +49,7 @@ class SandboxedExecutor:
     """Implements `Executor`. `store` adds a file to the blobs of the run. The owner calls `record_exit` and `close`."""
 
     def __init__(
-        self, call: ActionCall, listener: trio.SocketListener, store: Callable[[Path], Awaitable[Cid]]
+        self, call: ActionCall, listener: trio.SocketListener, store: Callable[[FileRange], Awaitable[Part]]
     ) -> None:
         self._call = call
         self._listener = listener
@@ -120,7 +118,7 @@ class SandboxedExecutor:
         return self._lanes[number]
 
     async def _receive_results(self, lane: _Connection, progress: Progress, reports: Reports) -> None:
-        parts: list[Part] = []
+        stored: set[Part] = set()
         size = 0
         while True:
             frame, data = await lane.receive()
@@ -131,12 +129,12 @@ class SandboxedExecutor:
                 case FromExecutor.ENDED:
                     reports.opened.add(_get_opened(frame))
                     self._record_end(progress, frame, data)
-                case FromExecutor.PART:
-                    parts.append(await self._store_part(frame["name"]))
+                case FromExecutor.STORE:
+                    stored.add(await self._store_part(lane, frame))
                 case FromExecutor.ARCHIVED:
-                    rows = (_attach(decode_row_untrusted(row), parts) for row in frame["rows"])
-                    progress.records += (Record(self._mask_row(row)) for row in rows)
-                case FromExecutor.SLOW if not parts:
+                    records = _decode_result(frame["rows"], data, stored, is_positional=reports.is_positional)
+                    progress.records += (Record(self._mask_row(row), inline) for row, inline in records)
+                case FromExecutor.SLOW if not progress.has_blobs:
                     reports.report(progress, running=_get_leased_position(progress, frame))
                 case FromExecutor.NOTICE:
                     self._pass_notice(reports, self.mask(str(frame["topic"]), 64), str(frame["text"]))
@@ -162,7 +160,7 @@ class SandboxedExecutor:
             progress.retries[position] = Retry(min(float(frame["delay_s"]), DELAY_S_MAX), error)
         if frame["row"] is not None:
             row, data = decode_record_untrusted(frame["row"], data)
-            if row.parts:
+            if row.blobs or row.result_id:
                 raise BadMessage("a row names a blob")
             progress.records.append(Record(self._mask_row(row._replace(has_archived_files=False)), data))
 
@@ -175,15 +173,22 @@ class SandboxedExecutor:
             error=self.mask(row.error), masked_item=self.mask(row.item), left_advice=self.mask(row.left_advice)
         )
 
-    async def _store_part(self, name: str) -> Part:
-        """A full disk or a quota is the machine's fault, so the item has to run elsewhere."""
-        if not _PART_NAME.fullmatch(name):  # a path could lead to the daemon's own files
-            raise BadMessage("a part has an invalid name")
-        with self._call.exchange.consume(name) as path:
+    async def _store_part(self, lane: _Connection, frame: dict[str, Any]) -> Part:
+        """Copy the content, because a background process of the item can still write to the file.
+
+        A full disk or a quota is the machine's fault, so the item has to run elsewhere.
+        """
+        offset = frame["offset"]
+        size = frame["size"]
+        if type(offset) is not int or type(size) is not int or min(offset, size) < 0:
+            raise BadMessage("a part has an invalid range")
+        with lane.stream.take_file() as descriptor:
             try:
-                return Part(await self._store(path), path.stat().st_size)
+                part = await self._store(FileRange(descriptor, offset, size))
             except UserError as error:
                 raise CannotStartItems(f"cannot store an item's output: {error.describe()}") from None
+        await lane.stream.send_all(encode_frame({"type": ToExecutor.STORED, **part._asdict()}))
+        return part
 
     def _pass_notice(self, reports: Reports, topic: str, text: str) -> None:
         if len(self._topics) < TOPICS_MAX:
@@ -215,11 +220,16 @@ def _describe_lease(progress: Progress) -> dict[str, object]:
     }
 
 
-def _attach(row: Row, parts: list[Part]) -> Row:
-    if not parts:
-        error = "its output is missing"
-        return row._replace(error=error, stdout_size=0, stdout_offset=0, files=(), parts=(), has_archived_files=False)
-    return row._replace(files=(), parts=tuple(parts))
+def _decode_result(rows: list[Any], data: bytes, stored: set[Part], *, is_positional: bool) -> list[Record]:
+    """A row may name only what its lease has stored. With any other CID, a job could get a file of another run."""
+    records = [decode_record_untrusted(row, data) for row in rows]
+    if not all(row.blobs and stored.issuperset(row.blobs) for row, _ in records):
+        raise BadMessage("a row does not name the blobs that were stored")
+    has_large_content = any(row.large_parts for row, _ in records)
+    if has_large_content and is_positional:
+        raise BadMessage("a row of version 1 has large content")
+    result_id = secrets.token_hex(RESULT_ID_BYTES) if has_large_content else ""
+    return [Record(row._replace(result_id=result_id), data) for row, _ in records]
 
 
 def _describe_malformed(error: Exception) -> str:

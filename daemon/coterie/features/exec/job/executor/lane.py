@@ -48,8 +48,7 @@ class Shared:
     trees: Trees
     checkout: Checkout
     memory: MemoryWatch
-    exchange: Path
-    part_bytes: int
+    settings: dict[str, Any]
     temporary: Path
     guard: ResultGuard | None
     halts: list[float] = field(default_factory=lambda: [-inf])
@@ -80,9 +79,7 @@ class Lane:
         self._launcher = shared.launcher
         self._invocation = shared.launcher.invocation
         self._connection = connection
-        self._results = Results(
-            connection, shared.exchange, shared.part_bytes, shared.temporary, write_log, shared.guard
-        )
+        self._results = Results(connection, shared.settings, shared.temporary, write_log, shared.guard)
         self._storage = Path(tempfile.mkdtemp(dir=shared.temporary, prefix=".coterie-lane-"))
         self._requests = Requests(self._storage, can_add=self._invocation.can_add)
         self._topics: set[str] = set()
@@ -118,7 +115,7 @@ class Lane:
             self._begin_result()
         if lease.request["step"] == Step.CLOSE_GROUP:
             with self._results.check(self._files.directory, self._collect(has_succeeded=True)) as scan:
-                self._results.send_archive(self._files.directory, scan)
+                self._results.send(self._files.directory, scan, may_inline=False)
         with closing(LeaseInputs(self._connection, lease.items, self._storage)) as inputs:
             for attempt, item in zip(lease.request["tries"], lease.items, strict=True):
                 if lease.is_over or lease.started_at < self._shared.halts[-1]:
@@ -241,9 +238,9 @@ class Lane:
         if is_result and not lease.is_grouped:
             directory = self._files.directory
             with self._results.check(directory, self._collect(has_succeeded=not row.error)) as scan:
-                if self._invocation.is_strict or not scan.left:  # a client of 0.7.0 overlooks them only in an archive
-                    record = self._results.read_small(directory, scan)
-                row = record.row if record else self._results.send_archive(directory, scan)[0]
+                # A client of 0.7.0 overlooks left files only in an archive.
+                may_inline = self._invocation.is_strict or not scan.left
+                row, record = self._results.send(directory, scan, may_inline=may_inline)
             lease.is_over |= record is None
         data = record.data if record else b""
         lease.returned_bytes += len(data)

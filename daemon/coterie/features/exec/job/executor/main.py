@@ -54,8 +54,7 @@ def run_executor(invocation: Invocation, temporary: Path) -> int:
         limit_threads(1 if trees.is_serial else settings["items_at_once"])
         template = Template(invocation.arguments, _get_item_kind(invocation), invocation.aliases)
         memory = MemoryWatch(settings["memory"])
-        exchange = Path(settings["exchange"])
-        shared = Shared(launcher, template, trees, checkout, memory, exchange, settings["part_bytes"], temporary, guard)
+        shared = Shared(launcher, template, trees, checkout, memory, settings, temporary, guard)
         while True:
             control.receive()
             lanes.append(Lane(shared, Connection(address)))

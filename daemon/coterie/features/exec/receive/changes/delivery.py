@@ -133,7 +133,7 @@ class ChangeDelivery:
 
     def _create_branches(self, results: Sequence[ItemResult]) -> None:
         delivery = self._delivery
-        artifacts = {artifact["name"] for artifact in delivery.client.artifacts(delivery.run)["artifacts"]}
+        artifacts = delivery.client.list_stored_artifacts(delivery.run)
         if BASE_ARTIFACT not in artifacts:
             raise UserError("the run was not started with --branch, or its files have expired", "try --apply")
         with ZipFile(fetch_whole(BASE_ARTIFACT, delivery.download)) as base:

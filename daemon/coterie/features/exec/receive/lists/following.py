@@ -307,7 +307,7 @@ class ListDelivery:
             self._spool.end_item(row)
 
     def _iter_items(self) -> Iterator[tuple[int, Item]]:
-        artifacts = {artifact["name"] for artifact in self._client.artifacts(self._run)["artifacts"]}
+        artifacts = self._client.list_stored_artifacts(self._run)
         path = self._delivery.download(name_rest(STEP) if name_rest(STEP) in artifacts else name_list(STEP))
         with ZipFile(path) as archive, archive.open(ITEMS_MEMBER) as lines:
             yield from enumerate(map(Item.decode, lines))

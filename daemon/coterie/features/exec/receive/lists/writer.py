@@ -3,13 +3,13 @@
 import base64
 import codecs
 import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from itertools import chain
 from typing import IO, Final, Protocol
 
 from coterie.features.exec.receive.local_files import is_result
-from coterie.formats.file_archive import FileEntry, iter_entries
+from coterie.formats.file_archive import FileEntry
 from coterie.lists.reading import OutputReader
 from coterie.lists.records import Record, Row
 
@@ -22,17 +22,8 @@ class Sink(Protocol):
 
 def write_files(outputs: OutputReader, record: Record, write: Callable[[FileEntry, IO[bytes], int], str]) -> list[str]:
     """Return the names of those that are not directories. Raise UserError, OSError and the errors of a damaged zip."""
-    written = ((entry, write(entry, content, record.row.number)) for entry, content in _iter_files(outputs, record))
+    written = ((entry, write(entry, content, record.row.number)) for entry, content in outputs.iter_files(record))
     return [name for entry, name in written if is_result(entry)]
-
-
-def _iter_files(outputs: OutputReader, record: Record) -> Iterator[tuple[FileEntry, IO[bytes]]]:
-    yield from record.iter_files()
-    if record.row.has_archived_files:
-        archive = outputs.open_archive(record.row.parts)
-        for entry, info in iter_entries(archive):
-            with archive.open(info) as content:
-                yield entry, content
 
 
 class ResultPrinter:
