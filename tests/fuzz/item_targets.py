@@ -25,6 +25,7 @@ from coterie.features.items.journal.segments import read_segment_untrusted, writ
 from coterie.features.items.ledger.leases import Lease, Try, Verdict
 from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKilled
+from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.reports import Reports
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor, _Connection
 from coterie.formats.file_archive import FileEntry
@@ -174,7 +175,9 @@ def message(data: bytes) -> None:
 def executor_frame(data: bytes) -> None:
     """Check that a pilot can report whatever it has accepted from a lane."""
     stream = Replay(messages.FRAME_HEADER.pack(len(data), 0) + data + encode_frame({"type": FromExecutor.DONE}))
-    executor = SandboxedExecutor(SimpleNamespace(masker=SimpleNamespace(mask=str)), None, None)
+    executor = SandboxedExecutor(
+        SimpleNamespace(masker=SimpleNamespace(mask=str)), None, None, ItemInputs(None, None, None)
+    )
     executor._control = executor._lanes[LEASE.lane] = _Connection(stream, messages.FrameReader(stream))
     reports = Reports(VERSION)
     reports.request(LEASE.lane)
@@ -230,6 +233,7 @@ def corpus() -> list[bytes]:
         *(record.row.to_json() for record in RECORDS),
         {"type": FromExecutor.ENDED, "position": 1, "has_failed": True, "row": RECORDS[1].row.to_json()},
         {"type": FromExecutor.ARCHIVED, "rows": [RECORDS[1].row.to_json()]},
+        {"type": FromExecutor.FILL, "position": 0},
         {"type": FromExecutor.SLOW, "position": 0},
         {"type": FromExecutor.NOTICE, "topic": "topic", "text": "text"},
         {"type": FromExecutor.UNABLE, "reason": "reason"},

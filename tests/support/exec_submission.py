@@ -16,6 +16,8 @@ from coterie.features.exec.receive.outcome import DeliveryOptions
 from coterie.features.exec.repetition.selection import Repetition
 from coterie.features.exec.send.list_submission import ListSubmission
 from coterie.features.exec.send.single_submission import SingleSubmission
+from coterie.formats.input_index import INDEX_ARTIFACT, InputIndex
+from coterie_protocols.formats.unixfs import compute_file_cid
 
 Machines = Sequence[tuple[str, str]]
 """The release and the state of each machine."""
@@ -24,9 +26,11 @@ BLOB_BYTES_MAX = 100_000
 
 
 class FakeClient:
-    def __init__(self, machines: Machines) -> None:
+    def __init__(self, machines: Machines = UPGRADED, *, remote: str | None = None) -> None:
         self._machines = machines
+        self.remote = remote
         self.blobs: dict[str, bytes] = {}
+        self.uploaded: list[bytes] = []
 
     def members(self):
         worker = {"roles": ["work"], "slots": 1}
@@ -60,19 +64,28 @@ class FakeClient:
         return {"source": "source"}
 
     def put_blob(self, file: Path, route: str):
-        cid = f"blob-{len(self.blobs)}"
-        self.blobs[cid] = file.read_bytes()
+        content = file.read_bytes()
+        assert len(content) <= BLOB_BYTES_MAX
+        self.uploaded.append(content)
+        cid = compute_file_cid(content)
+        self.blobs[cid] = content
         return {"cid": cid}
+
+    def post(self, route: str, body, timeout_s: float):
+        assert route == "/v1/exec/inputs/missing"
+        return {"cids": [cid for cid in body["cids"] if cid not in self.blobs]}
 
 
 class Submitted:
     """What the command would submit from the current directory, whose parent gets the temporary files."""
 
-    def __init__(self, command_line: list[str], machines: Machines = UPGRADED) -> None:
+    def __init__(
+        self, command_line: list[str], machines: Machines = UPGRADED, client: FakeClient | None = None
+    ) -> None:
         values = exec_command.make_context("exec", command_line).params
         options = Options.parse({name: values[name] for name in Options.__slots__ if name in values})
         options.check()
-        self._client = FakeClient(machines)
+        self._client = client or FakeClient(machines)
         with DoneFile.open(options.done) if options.done else nullcontext() as done:
             kind = ListSubmission if options.has_items else SingleSubmission
             submission = kind(self._client, options, Path(".."), done)
@@ -85,6 +98,14 @@ class Submitted:
     @property
     def artifacts(self) -> dict[str, bytes]:
         return {name: self._client.blobs[cid] for name, cid in self._request["artifacts"].items()}
+
+    @property
+    def blobs(self) -> dict[str, bytes]:
+        return self._client.blobs
+
+    @property
+    def index(self) -> InputIndex:
+        return InputIndex.decode_untrusted(self.artifacts[INDEX_ARTIFACT])
 
     def read(self, artifact: str, member: str) -> bytes:
         with ZipFile(io.BytesIO(self.artifacts[artifact])) as archive:

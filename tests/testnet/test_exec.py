@@ -1,5 +1,6 @@
 """`coterie exec` on three real daemons."""
 
+import hashlib
 import os
 import re
 import signal
@@ -7,6 +8,8 @@ import subprocess
 
 import pytest
 
+from coterie.formats.input_index import INDEX_ARTIFACT, SMALL_FILE_BYTES_MAX, InputIndex
+from coterie_protocols.formats.unixfs import compute_file_cid
 from support.exec_user import WAIT_S_MAX, User, find_run, finish
 from support.real_daemon import ThreeDaemonCluster, until
 
@@ -97,10 +100,47 @@ def test_a_machine_without_items_gets_only_its_share_of_the_copies(cluster, user
     own = user.daemon.client.status()["name"]
     run = user.run("--on", own, "--each-file", "in/*", "--batch-size", "1", "--detach", "cat")[0].decode().strip()
     assert user.run("--resume", run)[0] == b"abcd"
-    artifacts = user.daemon.client.artifacts(run)["artifacts"]
-    blobs = [artifact["blob"] for artifact in artifacts if artifact["name"].startswith("inputs-")]
-    copies = [sum(any(daemon.data_dir.glob(f"blobs/**/{blob}*")) for daemon in cluster.daemons) for blob in blobs]
-    assert copies == [2]
+    index = InputIndex.decode_untrusted(b"".join(user.daemon.client.artifact(run, INDEX_ARTIFACT)))
+    assert [count_copies(cluster, blob) for blob in index.packs] == [2]
+
+
+def count_copies(cluster, blob: str) -> int:
+    return sum(any(daemon.data_dir.glob(f"blobs/*/{blob}")) for daemon in cluster.daemons)
+
+
+@pytest.mark.parametrize("is_detached", [False, True])
+def test_a_large_input_gets_a_second_copy_only_with_detach(cluster, user, is_detached: bool) -> None:
+    content = os.urandom(SMALL_FILE_BYTES_MAX + 1)
+    (user.tree / "large.in").write_bytes(content)
+    command = ("--on", user.daemon.client.status()["name"], "--each-file", "*.in", "--", "wc", "-c")
+    stdout, _ = user.run("--resume", user.detach(*command)) if is_detached else user.run(*command)
+    assert stdout == b"%d large.in\n" % len(content)
+    assert count_copies(cluster, compute_file_cid(content)) == 1 + is_detached
+
+
+def test_large_and_small_inputs_arrive_intact_and_can_be_edited(user) -> None:
+    expected = ""
+    for number in range(12):
+        path = user.tree / f"{number:02}.in"
+        path.write_bytes(os.urandom(100) if number % 3 else b"x" * (SMALL_FILE_BYTES_MAX + 1))
+        expected += f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.name}\n"
+    script = 'sha256sum "$1"; printf y | dd of="$1" conv=notrunc status=none'
+    command = ("--on", "two", "--each-file", "*.in", "--discard", "*.in", "--", "sh", "-c", script, "sh")
+    assert user.run(*command)[0].decode() == expected
+
+
+def test_a_sparse_input_stays_sparse_and_a_large_chunk_is_standard_input(user) -> None:
+    with (user.tree / "sparse.in").open("wb") as file:
+        file.write(b"data")
+        file.truncate(4 * SMALL_FILE_BYTES_MAX)
+    size, blocks = user.run("--each-file", "*.in", "--", "stat", "-c", "%s %b")[0].split()
+    assert int(size) == 4 * SMALL_FILE_BYTES_MAX
+    assert int(blocks) * 512 < SMALL_FILE_BYTES_MAX
+    [blob] = user.daemon.data_dir.glob(f"blobs/*/{compute_file_cid((user.tree / 'sparse.in').read_bytes())}")
+    assert blob.stat().st_blocks * 512 < SMALL_FILE_BYTES_MAX
+    (user.tree / "sparse.in").unlink()
+    user.write("lines", ("x" * 99 + "\n") * 25_000)
+    assert user.run("--each-chunk", "lines", "--chunk-size", "12000", "--", "wc", "-l")[0] == b"12000\n12000\n1000\n"
 
 
 def test_a_schedule_has_its_items(user) -> None:

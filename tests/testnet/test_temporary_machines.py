@@ -184,8 +184,8 @@ def test_it_runs_commands_lists_and_maps(past: Past) -> None:
     user = past.user
     assert user.run("--on", "spot", "--secret", "KEY", "--", "sh", "-c", "echo $RUNNER_NAME ${#KEY}")[0] == b"spot 12\n"
     user.write("inputs/a", "first\n")
-    user.write("inputs/b", "second\n")
-    assert user.run("--on", "spot", "--each-file", "inputs", "--", "cat")[0] == b"first\nsecond\n"
+    user.write("inputs/b", "second\n" * 200_000)
+    assert user.run("--on", "spot", "--each-file", "inputs", "--", "uniq")[0] == b"first\nsecond\n"
     user.run("--on", "spot", "--state", "progress", "--", "touch", "progress/file")
     user.write("script.py", PYTHON)
     command = [sys.executable, "script.py", past.founder.socket]

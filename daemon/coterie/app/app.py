@@ -38,6 +38,7 @@ from coterie.app.runner_settings import build_isolation_view
 from coterie.app.service_notify import SystemdNotifier
 from coterie.app.services import build_services
 from coterie.cluster.audit_log import JobAuditLog
+from coterie.cluster.retention.run_inputs import RunInputs
 from coterie.node.network.adapter import Libp2pNetwork, open_network
 from coterie.node.network.identity_file import load_identity
 from coterie.node.store.blobs.blob_store import BlobStore
@@ -222,8 +223,9 @@ def _build_fetch_handler(components: DaemonComponents) -> RestrictedFetches:
         components.downloads,
     )
     images = components.jobs.job_images
+    inputs = RunInputs(replica, components.blobs)
     return RestrictedFetches(
-        serve, replica, components.blobs.attachments.list_series, lambda: images.read_index().blobs
+        serve, replica, components.blobs.attachments.list_series, lambda: images.read_index().blobs, inputs.may_read
     )
 
 

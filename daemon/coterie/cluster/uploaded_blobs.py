@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from coterie.node.ports.blobs import Blobs
+from coterie.node.store.blobs.blob_writer import append_sparse
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
@@ -22,13 +23,14 @@ async def store_upload(
     """Return the CID and the size."""
     with translate_disk_errors(data_dir), NamedTemporaryFile(dir=data_dir, prefix="upload-") as file:
         pending = bytearray()
+        size = 0
         async for chunk in chunks:
             pending += chunk
-            if file.tell() + len(pending) > bytes_max:
+            size += len(chunk)
+            if size > bytes_max:
                 raise too_large
             if len(pending) >= WRITE_BYTES:
-                await trio.to_thread.run_sync(file.write, pending)
+                await trio.to_thread.run_sync(append_sparse, file.fileno(), pending)
                 pending.clear()
-        await trio.to_thread.run_sync(file.write, pending)
-        file.flush()
-        return await blobs.adopt(Path(file.name)), file.tell()
+        await trio.to_thread.run_sync(append_sparse, file.fileno(), pending)
+        return await blobs.adopt(Path(file.name)), size

@@ -37,7 +37,9 @@ class ToExecutor(StrEnum):
     LEASE = "lease"
     """Has the fields of a `Lease`, and `stops_at_failure`. Its bytes are the items."""
     INPUT = "input"
-    """These follow a lease, with the content of its items' files in order."""
+    """These follow a lease, with the pieces of its items' small files in order."""
+    FILLED = "filled"
+    """The answer to `FILL`."""
 
     STORED = "stored"
     """Answers STORE with the `blob`, and with its `size`, which is less if the file has ended early."""
@@ -61,6 +63,8 @@ class FromExecutor(StrEnum):
     read, or said that it `is_final`. Unless the frame names the further source files that were `opened`, those are
     unknown.
     """
+    FILL = "fill"
+    """Carries the descriptor of an empty file, into which the pilot writes the large input of `position`."""
     SLOW = "slow"
     """The try of `position` is still running, and no later one of its lease will start."""
     NOTICE = "notice"

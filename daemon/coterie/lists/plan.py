@@ -10,6 +10,7 @@ from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple
 from zipfile import ZipFile, ZipInfo
 
+from coterie.formats.input_index import FilePart
 from coterie.lists.fields import decode_fields_untrusted, parse_json_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import DISPATCH_SUFFIX
@@ -31,7 +32,8 @@ KNOWN_MEMBER: Final = "known.bin"
 SCHEDULED_ARCHIVE: Final = "coterie-exec-items/list.zip"
 """The archive of the plan and the items in the source tree of a schedule, whose runs cannot start with artifacts."""
 _ITEM_TYPES: Final = {"text": str, "shift": int, "key": str}
-_FILE_TYPES: Final = {"mode": int, "mtime_ns": int, "pieces": list}
+_FILE_TYPES: Final = {"mode": int, "mtime_ns": int, "pieces": list, "parts": list, "is_sparse": bool}
+_PART_TYPES: Final = {"blob": str, "size": int}
 _PIECE_TYPES: Final = {"pack": int, "offset": int, "size": int}
 _KEY: Final = re.compile("([0-9a-f]{2})*")
 
@@ -107,22 +109,32 @@ class Piece(NamedTuple):
 
 
 class InputFile(NamedTuple):
-    """The file that an item names. It has no `pieces` if the source tree has its content."""
+    """The file that an item names. A small one has `pieces`, and a large one has `parts`."""
 
     mode: int
     mtime_ns: int
     pieces: tuple[Piece, ...] | None = None
+    """None if the source tree has the content."""
+    parts: tuple[FilePart, ...] = ()
+    is_sparse: bool = False
 
     def to_json(self) -> dict[str, object]:
         pieces = None if self.pieces is None else [piece._asdict() for piece in self.pieces]
-        return {**self._asdict(), "pieces": pieces}
+        fields: dict[str, object] = {"mode": self.mode, "mtime_ns": self.mtime_ns, "pieces": pieces}
+        if self.parts:
+            fields["parts"] = [part._asdict() for part in self.parts]
+        if self.is_sparse:
+            fields["is_sparse"] = True
+        return fields
 
     @classmethod
     def from_json(cls, value: object) -> "InputFile":
         file = decode_fields_untrusted(value, cls, _FILE_TYPES)
+        parts = tuple(decode_fields_untrusted(each, FilePart, _PART_TYPES) for each in file.parts)
         if file.pieces is None:
-            return file
-        return file._replace(pieces=tuple(decode_fields_untrusted(each, Piece, _PIECE_TYPES) for each in file.pieces))
+            return file._replace(parts=parts)
+        pieces = tuple(decode_fields_untrusted(each, Piece, _PIECE_TYPES) for each in file.pieces)
+        return file._replace(pieces=pieces, parts=parts)
 
 
 class Item(NamedTuple):
@@ -189,4 +201,5 @@ def name_manifest(job: str) -> str:
 
 
 def name_pack(number: int) -> str:
+    """Return the name of the artifact with a pack of a list that 0.7.0 has submitted."""
     return f"inputs-{number + 1:03}"

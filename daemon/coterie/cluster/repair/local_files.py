@@ -40,6 +40,8 @@ class File:
     """Whether it comes from `coterie blob put`. Its receiver then keeps it until a user removes it."""
     series: Annotated[tuple[Series, ...], Field(max_length=SERIES_PER_FILE_MAX)] = ()
     """The series of runs that it is attached to. A copy counts only if its holder has recorded them."""
+    is_input: bool = False
+    """Whether it is the index of a run's inputs, or a blob that the receiver's copy of that index retains."""
 
 
 @dataclass(slots=True)
@@ -67,7 +69,7 @@ class LocalFiles(Protocol):
         ...
 
     async def list_uploads(self) -> list[File]:
-        """Return the files that this machine's owner has stored. They are copied only when it departs."""
+        """Return the files that are copied only when this machine departs: its owner's, and the inputs of items."""
         ...
 
     async def select_stored(self, cids: Iterable[Cid]) -> set[Cid]: ...
@@ -113,8 +115,16 @@ class DiskFiles:
 
     async def list_uploads(self) -> list[File]:
         pinned = self.blobs.get_pinned()
-        uploads = (blob for blob in (await self.inventory.scan()).stored if blob.cid in pinned)
-        return [File(blob.cid, blob.bytes, blob.used_ms, is_required=True, is_upload=True) for blob in uploads]
+        listing = await self.inventory.scan()
+        files: list[File] = []
+        for blob in listing.stored:
+            if blob.cid in pinned:
+                files.append(File(blob.cid, blob.bytes, blob.used_ms, is_required=True, is_upload=True))
+            elif blob.cid in listing.inputs and listing.inputs[blob.cid].is_required:
+                attached = listing.attached[blob.cid].series if blob.cid in listing.attached else ()
+                series = (*listing.inputs[blob.cid].series, *attached)[:SERIES_PER_FILE_MAX]
+                files.append(File(blob.cid, blob.bytes, blob.used_ms, is_required=True, series=series))
+        return files
 
     def compute_oldest_ms(self) -> float:
         """Return the time before which files have expired on this machine."""
@@ -161,6 +171,8 @@ class DiskFiles:
     async def fetch(self, file: File, holder: PeerId) -> bool:
         if file.series:
             return await self._fetch_attached(file, holder)
+        if file.is_input:  # until this machine knows the run, only its grace period protects it
+            return self.blobs.touch(file.cid) or await self._download(file, holder)
         is_stored = self.blobs.has(file.cid) or await self._download(file, holder)
         if is_stored and file.is_upload:
             self.fetcher.quotas.charge_blob(self.blobs, file.cid, holder)
@@ -174,7 +186,7 @@ class DiskFiles:
 
     async def _download(self, file: File, holder: PeerId) -> bool:
         # A new run can produce the same content as one whose files were evicted.
-        is_required_by_series = file.is_required and bool(file.series)
+        is_required_by_series = file.is_required and (bool(file.series) or file.is_input)
         if self.blobs.get_removal(file.cid) is not None and not is_required_by_series:
             return False
         if not self.has_room(file.size):

@@ -199,9 +199,8 @@ class BlobCollector:
             cache_blobs = [blob for blob in listing.stored if blob.cid in caches and blob.cid not in listing.attached]
             evicted = set(await self._evict_caches(cache_blobs, now_ms))
             candidates = [blob for blob in self._exclude_legacy(listing) if blob not in evicted]
-            for eviction in plan_evictions(
-                candidates, RetentionLimits(None, self.inventory.compute_blob_limits(candidates).bytes_max), now_ms
-            ):
+            limits = RetentionLimits(None, self.inventory.compute_blob_limits(candidates).bytes_max)
+            for eviction in plan_evictions(candidates, limits, now_ms, listing.cached):
                 await self._evict(eviction)
 
     async def _evict_caches(self, blobs: Sequence[StoredBlob], now_ms: int) -> Sequence[StoredBlob]:
@@ -227,12 +226,12 @@ class BlobCollector:
         """
         async with self._lock:
             listing, now_ms = await self.inventory.scan(), self.wall_ms()
-            evictions = list(
-                plan_evictions(listing.evictable, self.inventory.compute_blob_limits(listing.evictable), now_ms)
-            )
+            limits = self.inventory.compute_blob_limits(listing.evictable)
+            evictions = list(plan_evictions(listing.evictable, limits, now_ms, listing.cached))
             selected = {blob for eviction in evictions for blob in eviction.blobs}
             remaining = [blob for blob in listing.evictable if blob not in selected]
-            additional = select_by_size_and_age(remaining, target_bytes - sum(blob.bytes for blob in selected), now_ms)
+            lacking_bytes = target_bytes - sum(blob.bytes for blob in selected)
+            additional = select_by_size_and_age(remaining, lacking_bytes, now_ms, listing.cached)
             evictions += [Eviction(additional, SIZE_LIMIT_REASON)] if additional else []
             if dry_run:
                 return evictions

@@ -71,7 +71,7 @@ class DiskService:
         """Measure the disk usage by kind of data and by workflow."""
         inventory = self.inventory
         references, listing = await find_blob_references(inventory.store.replay()), await inventory.scan()
-        references = list_attached_references(listing.attached) | references
+        references = list_attached_references(listing.inputs | listing.attached) | references
         limits = inventory.compute_limits(listing.evictable)
         directories = await trio.to_thread.run_sync(_measure_directories, self.data_dir)
         return DiskView(

@@ -1,10 +1,11 @@
-"""Selects the blobs to evict: expired blobs first, then the oldest and largest while the size limit is exceeded."""
+"""Selects the blobs to evict: expired ones, and above the size limit, cached inputs and then the oldest and largest."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol, TypeVar
 
 from coterie.node.ports.blobs import StoredBlob
+from coterie_protocols.names import Cid
 
 DAY_S: Final = 86_400.0
 DAY_MS: Final = 86_400_000
@@ -45,7 +46,9 @@ class ClockJumpDetector:
         return monotonic_s >= self._steady_from_s
 
 
-def plan_evictions(candidates: Iterable[StoredBlob], limits: RetentionLimits, now_ms: int) -> Iterator[Eviction]:
+def plan_evictions(
+    candidates: Iterable[StoredBlob], limits: RetentionLimits, now_ms: int, cached: Container[Cid] = ()
+) -> Iterator[Eviction]:
     """Yield the evictions that bring the given unreferenced blobs within the limits."""
     candidates = list(candidates)
     cutoff_ms = float("-inf") if limits.days is None else now_ms - limits.days * DAY_MS
@@ -55,16 +58,18 @@ def plan_evictions(candidates: Iterable[StoredBlob], limits: RetentionLimits, no
     if limits.bytes_max is not None:
         evicted = set(expired)
         remaining = [blob for blob in candidates if blob not in evicted]
-        if excess := select_by_size_and_age(
-            remaining, sum(blob.bytes for blob in remaining) - limits.bytes_max, now_ms
-        ):
+        excess_bytes = sum(blob.bytes for blob in remaining) - limits.bytes_max
+        if excess := select_by_size_and_age(remaining, excess_bytes, now_ms, cached):
             yield Eviction(excess, SIZE_LIMIT_REASON)
 
 
-def select_by_size_and_age(candidates: Iterable[StoredBlob], target_bytes: int, now_ms: int) -> list[StoredBlob]:
-    """Select blobs in descending order of size times age, until they total `target_bytes` or none are left."""
+def select_by_size_and_age(
+    candidates: Iterable[StoredBlob], target_bytes: int, now_ms: int, cached: Container[Cid] = ()
+) -> list[StoredBlob]:
+    """Select blobs in descending order of size times age, the `cached` ones first, until they total `target_bytes`."""
     evictable = [blob for blob in candidates if _is_past_grace_period(blob, now_ms)]
-    return _take_until_size(target_bytes, sorted(evictable, key=lambda blob: blob.bytes * (blob.used_ms - now_ms)))
+    evictable.sort(key=lambda blob: (blob.cid not in cached, blob.bytes * (blob.used_ms - now_ms)))
+    return _take_until_size(target_bytes, evictable)
 
 
 class Evictable(Protocol):

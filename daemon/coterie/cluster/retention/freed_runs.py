@@ -72,7 +72,8 @@ class FreedBlobs:
         return [blob for blob in stored if blob.cid in unneeded and blob.cid not in self._shared]
 
     async def _find_named(self, runs: list[Run]) -> set[Cid]:
-        named: set[Cid] = set()
+        indexed = await self.inventory.run_inputs.list_attachments(runs)
+        named = {attachment.blob for attachment in (*indexed.source, *indexed.items)}
         for number, run in enumerate(runs):
             named.update(iter_run_blobs(run, self.inventory.replica))
             if number % RUNS_PER_CHECKPOINT == RUNS_PER_CHECKPOINT - 1:

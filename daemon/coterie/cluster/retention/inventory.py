@@ -14,6 +14,7 @@ from coterie.actions.runner.spares import Spares
 from coterie.cluster.retention.attached_blobs import AttachedBlob, find_attached_blobs
 from coterie.cluster.retention.eviction import RetentionLimits
 from coterie.cluster.retention.gc_roots import find_required_blobs
+from coterie.cluster.retention.run_inputs import IndexBlobs, RunInputs
 from coterie.formats.humanize import format_binary_size
 from coterie.node.ports.blobs import Attachment, StoredBlob
 from coterie.node.ports.events import Store
@@ -41,7 +42,7 @@ IMAGES_SHARE: Final = 0.5
 log = structlog.get_logger(__name__)
 
 
-class InventoryBlobs(Protocol):
+class InventoryBlobs(IndexBlobs, Protocol):
     """The blob store operations that the inventory needs."""
 
     attachments: AttachmentStore
@@ -84,6 +85,10 @@ class BlobListing(NamedTuple):
     """The blobs that unfinished and kept runs, registered workflows and images need, whether stored or not."""
     attached: dict[Cid, AttachedBlob]
     """The blobs that are attached to a series in the clock, whether stored or not."""
+    inputs: dict[Cid, AttachedBlob]
+    """The inputs of items. Most machines lack most of them, and they need no second copy."""
+    cached: set[Cid]
+    """The blobs that are only inputs of lists that have succeeded. They are evicted first."""
 
 
 @dataclass(slots=True)
@@ -117,17 +122,24 @@ class Inventory:
     """The layers and manifests of the images of labels at the last scan."""
     _evictable_bytes: int = 0
     _job_image_bytes: int = 0
+    run_inputs: RunInputs = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.run_inputs = RunInputs(self.replica, self.blobs)
 
     async def scan(self) -> BlobListing:
         """List and classify the stored blobs. May raise UserError."""
         required = await find_required_blobs(self.replica)
         # Attachments are read first. A blob that is attached later is also touched, so its grace period protects it.
         attachments = await trio.to_thread.run_sync(self.blobs.attachments.list_all)
-        attached = await find_attached_blobs(self.replica, attachments)
+        indexed = await self.run_inputs.list_attachments(self.replica.runs.all)
+        attached = await find_attached_blobs(self.replica, attachments + indexed.source)
+        inputs = await find_attached_blobs(self.replica, indexed.items)
         required |= {cid for cid, blob in attached.items() if blob.is_required}
         stored = await trio.to_thread.run_sync(self.blobs.list_blobs)
         now_ms = unix_ms()
         stored = [attached[blob.cid].adjust_age(blob, now_ms) if blob.cid in attached else blob for blob in stored]
+        stored = [inputs[blob.cid].adjust_age(blob, now_ms) if blob.cid in inputs else blob for blob in stored]
         if self.images is not None:
             await self.images.scan()
         if self.blobs.get_legacy_cutoff_ms() is None:
@@ -138,7 +150,7 @@ class Inventory:
             layers = self.job_image_blobs = frozenset(self.job_images.read_index().blobs)
             required |= layers
             self._job_image_bytes = self.job_images.measure() + sum(blob.bytes for blob in stored if blob.cid in layers)
-        needed = required | self.blobs.get_pinned()
+        needed = required | self.blobs.get_pinned() | {cid for cid, blob in inputs.items() if blob.is_required}
         sources, idle = self.sources(), [blob for blob in stored if blob.cid not in needed]
         evictable = [blob for blob in idle if blob.cid not in sources]
         self.stored_bytes = sum(blob.bytes for blob in stored)
@@ -146,7 +158,9 @@ class Inventory:
         legacy_cutoff_ms = self.get_legacy_cutoff_ms()
         runs_bytes = self.clock_bytes() if self.store.get_metadata(LEGACY_RUNS_KEY) == RETAIN else 0
         self.legacy_bytes = runs_bytes + sum(blob.bytes for blob in evictable if blob.used_ms < legacy_cutoff_ms)
-        return BlobListing(stored, evictable, idle, required, attached)
+        unattached = (blob.cid for blob in evictable if blob.cid in indexed.cached and blob.cid not in attached)
+        cached = {cid for cid in unattached if not self.replica.coterie.references(cid)}
+        return BlobListing(stored, evictable, idle, required, attached, inputs, cached)
 
     async def remove_obsolete_attachments(self) -> None:
         """Remove the attachments whose series has been pruned, or whose blob is gone and not required.

@@ -55,6 +55,11 @@ class LiveOutputDocument(TypedDict):
     schema: Literal["coterie.live-output/1"]
 
 
+class MissingInputsDocument(TypedDict):
+    cids: list[str]
+    schema: Literal["coterie.missing-inputs/1"]
+
+
 class InputCopiesDocument(TypedDict):
     is_copied: bool
     need: str

@@ -2,16 +2,21 @@
 
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import filterfalse
 from math import inf
 from typing import Annotated, Literal
 
+import trio
 from fastapi import Query, Request
 
 from coterie.api.routes.blobs import BlobView
 from coterie.api.uploads import open_body
 from coterie.cluster.repair.early_copies import copy_artifact
 from coterie.cluster.repair.exchange import RepairClient
+from coterie.cluster.repair.input_copies import InputCopier
+from coterie.cluster.repair.local_files import BlobCid
 from coterie.cluster.retention.eviction import DAY_MS
+from coterie.cluster.retention.run_inputs import find_initial_artifact, read_index
 from coterie.cluster.uploaded_blobs import store_upload
 from coterie.features.exec.invocation import STEP, name_workflow_file
 from coterie.features.exec.live.service import OFFSET_MAX, STDOUT_SERVICE, LiveOutputService, LiveOutputView
@@ -20,9 +25,10 @@ from coterie.features.host import FeatureHost
 from coterie.features.items.live_claims import find_live_claim
 from coterie.formats.generated_steps import CHECK_NAME
 from coterie.formats.humanize import format_binary_size
+from coterie.formats.input_index import INDEX_ARTIFACT, InputIndex
 from coterie.node.interface import Node
 from coterie_protocols.consensus.paxos import is_quorum
-from coterie_protocols.errors import NotFound, UserError
+from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.names import ENGINE_ACTION, PeerId, RunId
 from coterie_protocols.run_kinds import EXEC_KINDS
 from coterie_protocols.scheduling.notes import DELIVERED_TOPIC
@@ -87,11 +93,26 @@ class ExecAttemptsView:
 
 @dataclass(frozen=True, slots=True)
 class InputCopiesView:
-    """Whether other machines have all the artifacts that a run starts with, and why else it would `need` this one."""
+    """Whether other machines have the files that a run starts with, and why else it would `need` this one."""
 
     is_copied: bool
     need: str = ""
     schema: Literal["coterie.input-copies/1"] = "coterie.input-copies/1"
+
+
+@dataclass(frozen=True, slots=True)
+class MissingInputsBody:
+    """The CIDs of blobs that a run is going to start with."""
+
+    cids: tuple[BlobCid, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class MissingInputsView:
+    """The blobs that the client has to upload."""
+
+    cids: tuple[str, ...]
+    schema: Literal["coterie.missing-inputs/1"] = "coterie.missing-inputs/1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +155,7 @@ def install(host: FeatureHost) -> None:
 
     @routes.post("/v1/exec/inputs", streams_body=True, status=201, tags=["exec"])
     async def add_exec_input(request: Request) -> BlobView:
-        """Store the request body, a zip file for the `artifacts` of a submission, and return its CID."""
+        """Store the request body, an artifact or an input file of a submission, and return its CID."""
         bytes_max = host.settings.blob_bytes_max
         too_large = UserError(
             f"the files of one job exceed {format_binary_size(bytes_max)}",
@@ -143,18 +164,15 @@ def install(host: FeatureHost) -> None:
         async with open_body(request) as chunks:
             return BlobView(*await store_upload(chunks, host.blobs, host.settings.data_dir, bytes_max, too_large))
 
+    @routes.post("/v1/exec/inputs/missing", tags=["exec"])
+    async def find_missing_exec_inputs(body: MissingInputsBody) -> MissingInputsView:
+        """Return the blobs that this machine lacks, and delay the eviction of the others."""
+        return MissingInputsView(await trio.to_thread.run_sync(lambda: tuple(filterfalse(host.blobs.touch, body.cids))))
+
     @routes.post("/v1/exec/{run}/copies", tags=["exec"])
-    async def copy_exec_inputs(run: str) -> InputCopiesView:
-        """Give each artifact that a run starts with to one other machine."""
-        submission = _get_run(node, run).submission
-        assert submission is not None, "a known run has a submission"
-        repair = RepairClient(node, host.streams)
-        for artifact in submission.op.artifacts:
-            dated = replace(artifact, created_ms=submission.header.time_ms)
-            if not await copy_artifact(repair, dated, (), once=True):
-                return InputCopiesView(is_copied=False)
-        has_others = any(peer != node.me for peer in node.members.find_permanent_workers())
-        return InputCopiesView(is_copied=has_others, need=_find_need(node, _get_run(node, run)))
+    async def copy_exec_inputs(run: str, items: bool = True) -> InputCopiesView:
+        """Give each file that a run starts with to one other machine. Without `items`, leave out those of its items."""
+        return await _copy_inputs(host, _get_run(node, run), with_items=items)
 
     @routes.get("/v1/exec", tags=["exec"])
     async def find_exec_run(run: str = "", name: str = "", newest: bool = False) -> ExecRunView:
@@ -197,6 +215,31 @@ def _add_delivery_routes(host: FeatureHost) -> None:
         delivered = _get_run(node, run)
         await node.write_notes(DELIVERED_TOPIC, {delivered.id: str(ended_ms)})
         return _describe_attempt(node, delivered, 0)
+
+
+async def _copy_inputs(host: FeatureHost, run: Run, *, with_items: bool) -> InputCopiesView:
+    node = host.node
+    submission = run.submission
+    assert submission is not None, "a known run has a submission"
+    repair = RepairClient(node, host.streams)
+    for artifact in submission.op.artifacts:
+        dated = replace(artifact, created_ms=submission.header.time_ms)
+        if not await copy_artifact(repair, dated, (), once=True):
+            return InputCopiesView(is_copied=False)
+    index = InputIndex()
+    if index_artifact := find_initial_artifact(run, INDEX_ARTIFACT):
+        try:
+            index = await trio.to_thread.run_sync(read_index, host.blobs, index_artifact.blob)
+            copier = InputCopier(repair, host.blobs, index_artifact.blob)
+            if not await copier.copy(index.list_blobs() if with_items else index.source):
+                return InputCopiesView(is_copied=False)
+        except (KeyError, BadMessage):
+            raise NotFound("this machine lacks some of the run's inputs", "submit the command again") from None
+    has_others = any(peer != node.me for peer in node.members.find_permanent_workers())
+    need = _find_need(node, run)
+    if not need and not with_items and index.list_item_blobs():
+        need = "the others fetch the items' files from it; --detach would copy them first"
+    return InputCopiesView(is_copied=has_others, need=need)
 
 
 def _find_need(node: Node, run: Run) -> str:

@@ -17,13 +17,14 @@ class RestrictedFetches:
     """A `Serve` that passes the permitted requests on to `serve`.
 
     `list_series` returns the series to which a blob is attached, and `list_image_blobs` the files of the coterie's job
-    images, which belong to no run.
+    images, which belong to no run. `may_read_input` admits the blobs that only the index of a run names.
     """
 
     serve: Serve
     replica: ReplicaQueries
     list_series: Callable[[Cid], Container[RunId]] = lambda _: ()
     list_image_blobs: Callable[[], Container[str]] = tuple
+    may_read_input: Callable[[PeerId, Cid], bool] = lambda _peer, _blob: False
 
     def __call__(self, peer: PeerId, data: bytes) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         if not self.replica.capacity.file_access.may_read_all(peer):
@@ -34,4 +35,6 @@ class RestrictedFetches:
 
     def _may_read(self, peer: PeerId, blob: Cid) -> bool:
         access = self.replica.capacity.file_access
-        return access.may_read_blob(peer, blob, self.list_series(blob)) or blob in self.list_image_blobs()
+        if access.may_read_blob(peer, blob, self.list_series(blob)):
+            return True
+        return self.may_read_input(peer, blob) or blob in self.list_image_blobs()

@@ -4,16 +4,20 @@ import os
 from dataclasses import asdict
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from zstandard import ZstdDecompressor
 
+from coterie.features.exec.send import input_blobs
 from coterie.features.exec.send.lists import inputs
 from coterie.features.exec.send.lists.inputs import InputPacker
-from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, name_list, name_pack
+from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, Item, Plan, name_list
+from coterie_protocols.clock.submission import INPUT_ARTIFACTS_MAX
 from coterie_protocols.errors import UserError
+from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.names import FORMATS_LABEL
-from support.exec_submission import BLOB_BYTES_MAX, Submitted
+from support.exec_submission import BLOB_BYTES_MAX, FakeClient, Submitted
 
 TOTAL = 50
 EACH = ["--each", "list", "true"]
@@ -24,6 +28,7 @@ def _project(tmp_path, monkeypatch):
     (tmp_path / "project").mkdir()
     (tmp_path / "project" / "list").write_text("item\n" * TOTAL)
     monkeypatch.chdir(tmp_path / "project")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
 
 
 @pytest.mark.parametrize(
@@ -57,19 +62,101 @@ def test_a_percentage_of_failures_is_rounded_down(percent: float, total: int, al
     assert Plan(total, failures_percent=percent).count_allowed_failures(total) == allowed
 
 
-def test_input_files_travel_compressed_in_packs_that_fit_a_blob() -> None:
-    contents = {"a.in": b"", "b.in": Random(1).randbytes(250_000), "c.in": b"text\n" * 1_000_000, "d.in": b"short"}
+def list_items(submitted: Submitted) -> list[Item]:
+    return list(map(Item.decode, submitted.read(name_list("command"), ITEMS_MEMBER).splitlines()))
+
+
+def test_small_inputs_travel_compressed_in_packs_that_fit_a_blob() -> None:
+    contents = {"a.in": b"", "b.in": b"text\n" * 10_000} | {f"c{n}.in": Random(n).randbytes(40_000) for n in range(3)}
     for name, content in contents.items():
         Path(name).write_bytes(content)
     submitted = Submitted(["--each-file", "*.in", "cat"])
-    packs = {name: blob for name, blob in submitted.artifacts.items() if name.startswith("inputs-")}
+    packs = [submitted.blobs[cid] for cid in submitted.index.packs]
     received = {}
-    for item in map(Item.decode, submitted.read(name_list("command"), ITEMS_MEMBER).splitlines()):
-        frame = b"".join(packs[name_pack(pack)][offset : offset + size] for pack, offset, size in item.file.pieces)
-        received[item.text] = ZstdDecompressor().decompressobj().decompress(frame)
+    for item in list_items(submitted):
+        [(pack, offset, size)] = item.file.pieces
+        received[item.text] = ZstdDecompressor().decompress(packs[pack][offset : offset + size])
     assert received == contents
-    assert len(packs) == 6, "b fills three, and shares none with its neighbors"
-    assert max(map(len, packs.values())) <= BLOB_BYTES_MAX
+    assert len(packs) == 2
+
+
+def test_a_large_input_is_stored_as_it_is_in_parts_from_its_start() -> None:
+    content = Random(1).randbytes(2 * BLOB_BYTES_MAX + 7)
+    Path("a.in").write_bytes(content)
+    submitted = Submitted(["--each-file", "*.in", "cat"])
+    [item] = list_items(submitted)
+    expected = [content[start : start + BLOB_BYTES_MAX] for start in range(0, len(content), BLOB_BYTES_MAX)]
+    assert item.file.parts == tuple((compute_file_cid(part), len(part)) for part in expected)
+    assert [submitted.blobs[cid] for cid in submitted.index.parts] == expected
+
+
+def test_each_large_chunk_has_the_header() -> None:
+    row = b"1," + b"x" * 997 + b"\n"
+    Path("table.csv").write_bytes(b"a,b\n" + row * 151)
+    submitted = Submitted(["--each-chunk", "table.csv", "--chunk-size", "150", "cat"])
+    large, small = list_items(submitted)
+    assert b"".join(submitted.blobs[part.blob] for part in large.file.parts) == b"a,b\n" + row * 150
+    assert not small.file.parts
+
+
+def write_large_input(name: str = "a.in", seed: int = 1) -> bytes:
+    content = Random(seed).randbytes(BLOB_BYTES_MAX - 1)
+    Path(name).write_bytes(content)
+    os.utime(name, (1, 1))
+    return content
+
+
+def test_an_unchanged_file_is_neither_read_nor_uploaded_again(monkeypatch) -> None:
+    client = FakeClient(remote="ssh://host")
+    content = write_large_input()
+    first = Submitted(["--each-file", "*.in", "cat"], client=client)
+    monkeypatch.setattr(input_blobs, "read_range", Mock(side_effect=AssertionError("the file was read")))
+    assert Submitted(["--each-file", "*.in", "cat"], client=client).index == first.index
+    assert client.uploaded.count(content) == 1
+
+
+def test_an_evicted_or_edited_file_is_uploaded_again() -> None:
+    client = FakeClient()
+    content = write_large_input()
+    Submitted(["--each-file", "*.in", "cat"], client=client)
+    client.blobs.clear()
+    Submitted(["--each-file", "*.in", "cat"], client=client)
+    assert client.uploaded.count(content) == 2
+    write_large_input("b.in", seed=2)
+    os.replace("b.in", "a.in")
+    assert Submitted(["--each-file", "*.in", "cat"], client=client).index.parts != [compute_file_cid(content)]
+
+
+def test_a_remote_client_uploads_no_content_that_the_daemon_has() -> None:
+    client = FakeClient(remote="ssh://host")
+    content = write_large_input("a.in")
+    write_large_input("b.in")
+    Submitted(["--each-file", "*.in", "cat"], client=client)
+    assert client.uploaded.count(content) == 1
+
+
+def test_a_list_is_refused_if_an_input_is_evicted_during_the_upload() -> None:
+    class EvictingClient(FakeClient):
+        def put_blob(self, file: Path, route: str):
+            self.blobs.clear()
+            return super().put_blob(file, route)
+
+    write_large_input()
+    with pytest.raises(UserError, match="has deleted some of the input files"):
+        Submitted(["--each-file", "*.in", "cat"], client=EvictingClient())
+
+
+@pytest.mark.parametrize("options", [["--each-file", "*.in"], ["--each-chunk", "a.in"]], ids=lambda options: options[0])
+def test_a_large_input_that_changes_while_it_is_sent_is_refused(options) -> None:
+    class EditingClient(FakeClient):
+        def put_blob(self, file: Path, route: str):
+            if file.stat().st_size == len(content):
+                Path("a.in").write_bytes(content[::-1])
+            return super().put_blob(file, route)
+
+    content = write_large_input()
+    with pytest.raises(UserError, match=r"a\.in changed while it was read"):
+        Submitted([*options, "cat"], client=EditingClient())
 
 
 @pytest.mark.parametrize("options", [["--each-file", "*.in"], ["--each-chunk", "a.in"]], ids=lambda options: options[0])
@@ -81,8 +168,9 @@ def test_an_input_that_changes_while_it_is_sent_is_refused(monkeypatch, options,
     compress = InputPacker._compress
 
     def compress_and_change(packer, content):
-        yield from compress(packer, content)
+        frame = compress(packer, content)
         path.write_bytes(change)
+        return frame
 
     monkeypatch.setattr(InputPacker, "_compress", compress_and_change)
     with pytest.raises(UserError, match=r"a\.in changed while it was read"):
@@ -95,9 +183,8 @@ def test_no_job_is_for_machines_of_0_7(command_line) -> None:
     assert all(FORMATS_LABEL in job["runs-on"] for job in jobs.values())
 
 
-def pack_inputs() -> set[bytes]:
-    submitted = Submitted(["--each-file", "in/*", "true"])
-    return {blob for name, blob in submitted.artifacts.items() if name.startswith("inputs-")}
+def pack_inputs() -> set[str]:
+    return set(Submitted(["--each-file", "in/*", "true"]).index.list_blobs())
 
 
 def write_inputs(sizes: dict[str, int]) -> None:
@@ -106,19 +193,19 @@ def write_inputs(sizes: dict[str, int]) -> None:
         Path("in", name).write_bytes(Random(name).randbytes(size))
 
 
-def test_a_new_file_changes_one_pack_and_a_large_one_keeps_its_own(monkeypatch) -> None:
+def test_a_new_file_changes_one_pack_and_a_renamed_large_one_none(monkeypatch) -> None:
     monkeypatch.setattr(inputs, "PACK_BYTES_USUAL", 8192)
-    write_inputs({f"b{number:03}": 1000 for number in range(200)} | {"b100-large": 20_000})
+    write_inputs({f"b{number:03}": 1000 for number in range(200)} | {"b100-large": 60_000})
     before = pack_inputs()
     assert 10 < len(before) < 60
     write_inputs({"a": 1000})
     assert len(pack_inputs() - before) == 1
+    before = pack_inputs()
     os.rename("in/b100-large", "in/renamed")
-    large = Path("in/renamed").read_bytes()
-    assert sum(large in pack for pack in before & pack_inputs()) == 1
+    assert pack_inputs() == before
 
 
-def test_the_last_packs_grow_if_there_would_be_too_many(monkeypatch) -> None:
-    monkeypatch.setattr(inputs, "PACK_BYTES_USUAL", 1024)
-    write_inputs({f"{number:03}": 2048 if number % 2 else 10 for number in range(400)})
-    assert len(pack_inputs()) == inputs.PACKS_MAX
+def test_a_list_can_have_more_blobs_than_a_run_has_artifacts(monkeypatch) -> None:
+    monkeypatch.setattr(inputs, "PACK_BYTES_USUAL", 1)
+    write_inputs({f"{number:03}": 10 for number in range(INPUT_ARTIFACTS_MAX + 1)})
+    assert len(pack_inputs()) == INPUT_ARTIFACTS_MAX + 1

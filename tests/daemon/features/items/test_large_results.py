@@ -17,6 +17,7 @@ import trio
 from coterie.features.items.artifacts import write_result
 from coterie.features.items.ledger.leases import Lease, Try
 from coterie.features.items.pilot.executor import CannotStartItems
+from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.reports import Reports
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.formats.file_archive import FileEntry, scan_outputs
@@ -76,7 +77,9 @@ def run_lane(tmp_path, act, version=2) -> tuple[list[Record], Blobs]:
             call = SimpleNamespace(masker=SimpleNamespace(mask=str))
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(trio.to_thread.run_sync, execute)
-                with closing(SandboxedExecutor(call, trio.SocketListener(listener), blobs.store)) as executor:
+                with closing(
+                    SandboxedExecutor(call, trio.SocketListener(listener), blobs.store, ItemInputs(None, None, None))
+                ) as executor:
                     await executor.set_up()
                     await executor.run_lease(progress, reports, stops_at_failure=False)
 

@@ -15,9 +15,10 @@ if TYPE_CHECKING:
 COPY_S_MAX: Final = 7200.0
 
 
-def secure_inputs(client: Client, run: str, state_name: str | None) -> None:
+def secure_inputs(client: Client, run: str, state_name: str | None, is_detached: bool) -> None:
+    route = f"/v1/exec/{quote_segment(run)}/copies"
     try:
-        copies: InputCopiesDocument = client.post(f"/v1/exec/{quote_segment(run)}/copies", timeout_s=COPY_S_MAX)
+        copies: InputCopiesDocument = client.post(route, timeout_s=COPY_S_MAX, items=is_detached)
         if not copies["is_copied"]:
             print_message(STAY_ONLINE)
         elif wait_for_copy(client, run):

@@ -12,7 +12,7 @@ from coterie.features.exec.invocation import INPUTS_FILE
 from coterie.features.exec.placeholders import ItemKind, Template
 from coterie.features.exec.send.items import Items
 from coterie.features.exec.send.lists.chunks import Chunks
-from coterie.features.exec.send.lists.inputs import InputPacker, measure_chunks, measure_inputs
+from coterie.features.exec.send.lists.inputs import InputPacker, measure_inputs
 from coterie.features.exec.send.lists.submission import build_plan, build_workflow, upload_list
 from coterie.features.exec.send.lists.subset import Subset
 from coterie.features.exec.send.source_archive import pack_source
@@ -113,7 +113,8 @@ class ListSubmission(Submission):
             is_crawl=options.can_add and bool(options.crawl_options),
             may_dispatch_anywhere=self._command.machines.are_temporary,
         )
-        packer = InputPacker(self._uploads, self._measure_inputs()) if self._has_inputs else None
+        self._measure_inputs()  # an unreadable file is refused before anything is sent
+        packer = InputPacker(self._uploads, self._input_blobs) if self._has_inputs else None
         in_tree = self._pack_source()
         if subset.recipe is not None:
             inputs = {name: subset.recipe.inputs[name] for name in in_tree if name in subset.recipe.inputs}
@@ -149,6 +150,6 @@ class ListSubmission(Submission):
         if not self._has_inputs:
             return 0
         if isinstance(self.items, Chunks):
-            return measure_chunks(self.items, self.subset.positions)
+            return sum(map(self.items.measure, self.subset.positions))
         inputs = self._files.inputs
         return measure_inputs(inputs, (name for name in self.subset.select(inputs.names) if name not in in_tree))

@@ -10,6 +10,7 @@ from coterie.client.calls.client import Client
 from coterie.features.exec.invocation import name_workflow_file
 from coterie.features.exec.options import Options
 from coterie.features.exec.send.checked_command import CheckedCommand
+from coterie.features.exec.send.input_blobs import InputBlobs
 from coterie.features.exec.send.uploads import Uploads
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
@@ -29,6 +30,7 @@ class Submission(ABC):
         self._uploads = Uploads(
             client, self._files.tree, scratch, is_dry_run=options.dry_run, is_scheduled=bool(options.cron)
         )
+        self._input_blobs = InputBlobs(self._uploads)
         self._project = RunMetadata()
 
     @abstractmethod
@@ -45,6 +47,7 @@ class Submission(ABC):
 
     def upload(self) -> dict[str, Any]:
         text = self._upload_files()
+        self._input_blobs.send_index()
         checks = self._command.checks
         git = read_git_facts(Path.cwd(), lambda: fetch_recorded_names(self._client))
         git |= RunMetadata(kind="list" if self._options.has_items else "command")

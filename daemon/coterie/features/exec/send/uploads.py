@@ -4,13 +4,15 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from coterie.client.calls.client import Client
 from coterie.features.exec.send.tree import LocalTree, append_to_source
 
 if TYPE_CHECKING:
     from coterie.features.exec.documents import ExecLimitsDocument
+
+INPUTS_ROUTE: Final = "/v1/exec/inputs"
 
 
 @dataclass
@@ -42,7 +44,7 @@ class Uploads:
         if self.is_dry_run:
             self.unsent_bytes += path.stat().st_size
         else:
-            self.artifacts[name] = self.client.put_blob(path, "/v1/exec/inputs")["cid"]
+            self.artifacts[name] = self.client.put_blob(path, INPUTS_ROUTE)["cid"]
 
     def append_to_source(self, files: Iterable[tuple[str, bytes | Path]]) -> None:
         append_to_source(self.source, files, self.tree.packed_end)

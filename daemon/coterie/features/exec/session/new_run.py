@@ -4,6 +4,7 @@ import threading
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -101,10 +102,11 @@ def _submit(session: Session, options: Options, submission: "Submission", number
         target = target._replace(first_run=run["run"])
         write_record(f"changes {run['run']}", target)
     state_name = options.name if options.state else None
+    secure = partial(secure_inputs, session.client, run["run"], state_name, session.detach)
     if session.detach:
-        secure_inputs(session.client, run["run"], state_name)
+        secure()
     elif request["artifacts"]:
-        threading.Thread(target=secure_inputs, args=(session.client, run["run"], state_name), daemon=True).start()
+        threading.Thread(target=secure, daemon=True).start()
     delivery = replace(session.delivery, change_target=target, first_run=run["run"])
     return wait_or_detach(replace(session, delivery=delivery), run)
 

@@ -35,7 +35,7 @@ from coterie.lists.plan import (
 from coterie_protocols.errors import BadMessage, TryLater
 from coterie_protocols.names import STATE_NAME_PATTERN
 
-PLAN_BYTES_MAX: Final = 1024**2
+PLAN_BYTES_MAX: Final = 16 * 1024**2
 LINE_BYTES_MAX: Final = 1024**2
 LIST_BYTES_MAX: Final = 1024**3
 _PLAN: Final = TypeAdapter(Plan)

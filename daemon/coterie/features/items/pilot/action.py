@@ -11,6 +11,7 @@ from coterie.actions.runner.built_in.action import ActionCall, ActionFailed, get
 from coterie.actions.runner.built_in.job_socket import listen_to_job
 from coterie.actions.runner.jobs.feature_actions import RunningJob
 from coterie.features.items.pilot.executor import CannotStartItems
+from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.features.items.versions import get_list_version
@@ -45,7 +46,8 @@ async def run_pilot_step(
         variables = {**call.variables, **call.env, SETTINGS_VARIABLE: json.dumps(settings)}
         command = JobCommand((sys.executable, "-P", "-m", module, "executor"), variables, call.source_dir)
         store = partial(_store_part, services, assignment)
-        with closing(SandboxedExecutor(call, listener, store)) as executor:
+        inputs = ItemInputs(services.run_blobs, assignment.run, assignment.account)
+        with closing(SandboxedExecutor(call, listener, store, inputs)) as executor:
             nursery.start_soon(_run_process, call, command, executor)
             departure = await Pilot(services, assignment, executor, executor.mask).run()
         nursery.cancel_scope.cancel()

@@ -49,7 +49,11 @@ class SandboxedExecutor:
     """Implements `Executor`. `store` adds a file to the blobs of the run. The owner calls `record_exit` and `close`."""
 
     def __init__(
-        self, call: ActionCall, listener: trio.SocketListener, store: Callable[[FileRange], Awaitable[Part]]
+        self,
+        call: ActionCall,
+        listener: trio.SocketListener,
+        store: Callable[[FileRange], Awaitable[Part]],
+        inputs: ItemInputs,
     ) -> None:
         self._call = call
         self._listener = listener
@@ -57,7 +61,7 @@ class SandboxedExecutor:
         self._control: _Connection | None = None
         self._lanes: dict[int, _Connection] = {}
         self._accepting = trio.Lock()
-        self._inputs = ItemInputs(call)
+        self._inputs = inputs
         self._topics: set[str] = set()
         self._has_exited = trio.Event()
         self._exit_reason = "the program that runs the items has closed its socket"
@@ -119,6 +123,7 @@ class SandboxedExecutor:
 
     async def _receive_results(self, lane: _Connection, progress: Progress, reports: Reports) -> None:
         stored: set[Part] = set()
+        filled: set[int] = set()
         size = 0
         while True:
             frame, data = await lane.receive()
@@ -136,6 +141,9 @@ class SandboxedExecutor:
                     progress.records += (Record(self._mask_row(row), inline) for row, inline in records)
                 case FromExecutor.SLOW if not progress.has_blobs:
                     reports.report(progress, running=_get_leased_position(progress, frame))
+                case FromExecutor.FILL if frame["position"] not in filled:
+                    filled.add(frame["position"])
+                    await self._fill_input(lane, progress, _get_leased_position(progress, frame))
                 case FromExecutor.NOTICE:
                     self._pass_notice(reports, self.mask(str(frame["topic"]), 64), str(frame["text"]))
                 case FromExecutor.UNABLE:
@@ -146,6 +154,12 @@ class SandboxedExecutor:
                     return
                 case _:
                     raise BadMessage(f"a frame of the type {frame['type']} is out of place")
+
+    async def _fill_input(self, lane: _Connection, progress: Progress, position: int) -> None:
+        positions = [attempt.position for attempt in progress.lease.tries]
+        with lane.stream.take_file() as descriptor:
+            await self._inputs.fill(progress.lines[positions.index(position)], descriptor)
+        await lane.stream.send_all(encode_frame({"type": ToExecutor.FILLED}))
 
     def _record_end(self, progress: Progress, frame: dict[str, Any], data: bytes) -> None:
         position = _get_leased_position(progress, frame)

@@ -26,7 +26,7 @@ class BlobWriter:
         self.size += len(data)
 
 
-def append_sparse(file: int, data: bytes) -> None:
+def append_sparse(file: int, data: bytes | bytearray) -> None:
     """Append to a file whose offset is at its end, and leave holes for the zeros. Raise OSError on failure.
 
     The content decides where the holes are, so a sparse file also stays sparse when it comes from the network.

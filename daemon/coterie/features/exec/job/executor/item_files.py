@@ -9,6 +9,7 @@ from pathlib import Path
 
 from coterie.features.exec.invocation import Invocation
 from coterie.features.exec.job.checkout import Checkout
+from coterie.features.exec.job.executor.lease_inputs import WriteInput
 from coterie.features.exec.job.left import LeftReport, keep
 from coterie.formats.file_archive import Scan, scan_outputs
 from coterie.lists.plan import InputFile, Item
@@ -51,22 +52,22 @@ class ItemFiles:
         self._seen_inputs = set()
         self._named_files = {}
 
-    def place_input(self, item: Item, chunks: Iterable[bytes]) -> None:
+    def place_input(self, item: Item, write: WriteInput) -> None:
         if item.file is None:
             return
         if self._invocation.has_stdin:
-            _decompress(chunks, self.stdin)
+            _create(self.stdin, write)
             return
         path = self.directory / item.text
         self._is_separate = item.file.pieces is not None
         if self._is_separate:
-            self._write_input(item.file, chunks, path)
+            self._write_input(item.file, write, path)
         self._input = os.path.relpath(path, self.place.tree.top)
         self._input_stamp = read_stamp(path)
 
-    def _write_input(self, file: InputFile, chunks: Iterable[bytes], path: Path) -> None:
+    def _write_input(self, file: InputFile, write: WriteInput, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
-        _decompress(chunks, path)
+        _create(path, write)
         os.chmod(path, file.mode & 0o1777 | stat.S_IRUSR)
         os.utime(path, ns=(file.mtime_ns, file.mtime_ns))
         if self._checkout.tracker is not None:
@@ -123,10 +124,7 @@ class ItemFiles:
         return changed.union(self._changed_inputs, inputs if inputs and self._has_input_changed() else ())
 
 
-def _decompress(chunks: Iterable[bytes], path: Path) -> None:
-    from zstandard import ZstdDecompressor  # slow to import
-
+def _create(path: Path, write: WriteInput) -> None:
     remove_path(path)
-    with ZstdDecompressor().stream_writer(path.open("xb")) as content:
-        for chunk in chunks:
-            content.write(chunk)
+    with path.open("xb") as file:
+        write(file)

@@ -7,7 +7,6 @@ import time
 import traceback
 from contextlib import closing
 from dataclasses import dataclass, field
-from functools import partial
 from math import inf
 from pathlib import Path
 from typing import Any, Final
@@ -122,7 +121,7 @@ class Lane:
                     break
                 if not lease.is_grouped:
                     self._begin_result()
-                problem = inputs.pass_next(partial(self._files.place_input, item))
+                problem = inputs.pass_next(item, attempt["position"], self._files.place_input)
                 if not self._run_try(lease, attempt, item, problem):
                     return
                 self._files.remove_input()

@@ -77,6 +77,11 @@ class Chunks:
         """Return the size of a chunk, with the header."""
         return self.boundaries[0].offset + self.boundaries[position + 1].offset - self.boundaries[position].offset
 
+    def list_ranges(self, position: int) -> list[range]:
+        """Return where the header and the rest of a chunk are in the file."""
+        rest = range(self.boundaries[position].offset, self.boundaries[position + 1].offset)
+        return [range(self.boundaries[0].offset), rest]
+
     def iter_content(self, file: BinaryIO, position: int) -> Iterator[bytes]:
         return self.iter_start(file, position, self.measure(position))
 
