@@ -76,15 +76,20 @@ class FakeClient:
         return {"cids": [cid for cid in body["cids"] if cid not in self.blobs]}
 
 
+def parse_options(command_line: list[str]) -> Options:
+    values = exec_command.make_context("exec", command_line).params
+    options = Options.parse({name: values[name] for name in Options.__slots__ if name in values})
+    options.check()
+    return options
+
+
 class Submitted:
     """What the command would submit from the current directory, whose parent gets the temporary files."""
 
     def __init__(
         self, command_line: list[str], machines: Machines = UPGRADED, client: FakeClient | None = None
     ) -> None:
-        values = exec_command.make_context("exec", command_line).params
-        options = Options.parse({name: values[name] for name in Options.__slots__ if name in values})
-        options.check()
+        options = parse_options(command_line)
         self._client = client or FakeClient(machines)
         with DoneFile.open(options.done) if options.done else nullcontext() as done:
             kind = ListSubmission if options.has_items else SingleSubmission

@@ -143,6 +143,23 @@ def test_a_sparse_input_stays_sparse_and_a_large_chunk_is_standard_input(user) -
     assert user.run("--each-chunk", "lines", "--chunk-size", "12000", "--", "wc", "-l")[0] == b"12000\n12000\n1000\n"
 
 
+def test_a_large_source_file_is_stored_once_and_keeps_its_mode_and_time(cluster, user) -> None:
+    content = os.urandom(2 * SMALL_FILE_BYTES_MAX)
+    model = user.tree / "models" / "large"
+    model.parent.mkdir()
+    model.write_bytes(content)
+    model.chmod(0o750)
+    os.utime(model, (1000, 1000))
+    expected = f"750 1000\n{hashlib.sha256(content).hexdigest()}  -\n".encode()
+    script = "stat -c '%a %Y' models/large; sha256sum <models/large"
+    assert user.run("--on", "two", "--", "sh", "-c", script)[0] == expected
+    user.write("list", "a\n")
+    assert user.run("--on", "two", "--each", "list", "--", "sh", "-c", script)[0] == expected
+    for daemon in cluster.daemons:
+        large = (path for path in daemon.data_dir.glob("blobs/??/*") if path.stat().st_size >= len(content))
+        assert sum(content in path.read_bytes() for path in large) <= 1
+
+
 def test_a_schedule_has_its_items(user) -> None:
     user.write("in/a", "x")
     user.run("--cron", "0 3 1 1 *", "--name", "listed", "--each-file", "in/*", "--output", "out", "cp", "{}", "out/")

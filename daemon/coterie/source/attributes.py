@@ -6,7 +6,7 @@ They travel separately, so that its CID depends only on the content. SPEC.md has
 import json
 import os
 import stat
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -41,8 +41,11 @@ def write_attributes(path: Path, entries: Mapping[str, Attributes], now_ns: int)
         archive.writestr(ZipInfo(_MEMBER), json.dumps(document), ZIP_DEFLATED, compresslevel=1)
 
 
-def restore_attributes(top: Path, artifact: str) -> None:
-    """Apply the file `artifact`, or else the tree's own if any, to the tree `top`, and delete it. Raise UserError."""
+def restore_attributes(top: Path, artifact: str, unextracted: Container[str] = ()) -> None:
+    """Apply the file `artifact`, or else the tree's own if any, to the tree `top`, and delete it. Raise UserError.
+
+    The `unextracted` files did not come from the tar file, which has the usual modes.
+    """
     path = Path(artifact or top / ATTRIBUTES_FILE)
     if not artifact and not path.exists():
         return
@@ -54,12 +57,12 @@ def restore_attributes(top: Path, artifact: str) -> None:
         path.unlink()
         if document["version"] > VERSION:
             raise UserError("the source tree was submitted by a newer release of Coterie", "upgrade this machine")
-        _restore(top, document["entries"], document["now_ns"])
+        _restore(top, document["entries"], document["now_ns"], unextracted)
     except (OSError, BadZipFile, KeyError, TypeError, ValueError, OverflowError) as error:
         raise UserError(f"cannot restore the times and modes of the source tree: {error}") from None
 
 
-def _restore(top: Path, entries: Mapping[str, Attributes], submitted_ns: int) -> None:
+def _restore(top: Path, entries: Mapping[str, Attributes], submitted_ns: int, unextracted: Container[str]) -> None:
     """Create all directories first, because that changes the times of their parents."""
     for name, (mode, _) in entries.items():
         if ".." in name.split("/"):
@@ -73,7 +76,7 @@ def _restore(top: Path, entries: Mapping[str, Attributes], submitted_ns: int) ->
         path = f"{top}/{name}"
         if stat.S_ISDIR(mode) and name != ".":
             os.chmod(path, mode & 0o777 | stat.S_IRWXU)  # the job must be able to add its inputs, and to clean up
-        elif stat.S_ISREG(mode) and mode & _OWNER_READ_WRITE != _OWNER_READ_WRITE:  # extraction has set all others
+        elif stat.S_ISREG(mode) and (name in unextracted or mode & _OWNER_READ_WRITE != _OWNER_READ_WRITE):
             os.chmod(path, mode & 0o777 | stat.S_IRUSR)
         os.utime(path, ns=(now_ns, earlier.get(modified_ns, modified_ns)), follow_symlinks=False)
 

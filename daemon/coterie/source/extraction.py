@@ -19,6 +19,8 @@ from coterie_protocols.errors import BadMessage
 
 PATH_BYTES_MAX = 4096
 HISTORY_ENTRIES: frozenset[str] = frozenset((FACTS_ENTRY, PACK_ENTRY))
+LARGE_FILES_ENTRY = ".git/large-files"
+_RESERVED_ENTRIES = HISTORY_ENTRIES | {LARGE_FILES_ENTRY}
 _BLOCK_BYTES = 512
 _CHUNK_BYTES = 1024 * 1024
 _PAX_BYTES_MAX = 64 * 1024
@@ -52,7 +54,7 @@ def unpack_source(
     dest.mkdir(parents=True, exist_ok=True)
     with tar.open("rb") as file:
         for entry in _read_entries(file):
-            if entry.name in HISTORY_ENTRIES or (only is not None and entry.name not in only):
+            if entry.name in _RESERVED_ENTRIES or (only is not None and entry.name not in only):
                 _skip(file, entry)
                 continue
             count += 1
@@ -189,7 +191,7 @@ def _read_entries(file: BinaryIO) -> Iterator[_Entry]:
             extended = _read_pax_header(file, entry.size)
             continue
         extended = {}
-        if entry.name not in HISTORY_ENTRIES or entry.kind != "0":
+        if entry.name not in _RESERVED_ENTRIES or entry.kind != "0":
             check_name(entry.name)
         yield entry
 

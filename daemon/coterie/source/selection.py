@@ -15,7 +15,7 @@ from coterie.source.outgoing import Outgoing
 from coterie.source.patterns import Patterns
 from coterie.source.relative_names import RelativeNames
 from coterie.source.relative_paths import is_within, list_parents
-from coterie.source.tree import PackResult, pack_files
+from coterie.source.tree import NO_LARGE_FILES, LargeFileRule, PackResult, pack_files
 from coterie.source.work_tree import BYTES_MAX
 from coterie_protocols.errors import UserError
 
@@ -160,10 +160,17 @@ class Selection(Outgoing):
                 )
         return (names - unchecked).union(added, allowed)
 
-    def pack(self, tar: Path, names: Collection[str], added: Iterable[str], bytes_max: int = BYTES_MAX) -> PackResult:
+    def pack(
+        self,
+        tar: Path,
+        names: Collection[str],
+        added: Iterable[str],
+        bytes_max: int = BYTES_MAX,
+        rule: LargeFileRule = NO_LARGE_FILES,
+    ) -> PackResult:
         """An `added` link travels as a copy if it would lead nowhere. The result's `skipped` has the withheld files."""
         self.followed = {name for name in added if not self.has_content(name, names)}
-        result = pack_files(self.root, names, tar, bytes_max, self.followed, self.substitutes)
+        result = pack_files(self.root, names, tar, bytes_max, self.followed, self.substitutes, rule)
         self.packed = result.names
         self.attributes = result.attributes
         return replace(result, skipped=(*result.skipped, *self.describe_withheld()))

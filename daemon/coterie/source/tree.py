@@ -3,10 +3,11 @@
 import os
 import stat
 import tarfile
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Container, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final, Literal
 
@@ -44,6 +45,22 @@ class PackResult:
     attributes: Mapping[str, Attributes]
     end: int
     """The offset after the last entry."""
+    large: Mapping[str, str]
+    """The paths of the `names` that have no entry, because they travel as blobs."""
+
+
+@dataclass(frozen=True, slots=True)
+class LargeFileRule:
+    """Files above `bytes_max` stay out of a tar file. They count toward its limit unless they are `exempt`."""
+
+    bytes_max: float = inf
+    exempt: Container[str] = ()
+
+    def count(self, name: str, size: int) -> int:
+        return 0 if size > self.bytes_max and name in self.exempt else size
+
+
+NO_LARGE_FILES: Final = LargeFileRule()
 
 
 def pack_for_run(
@@ -123,22 +140,24 @@ def pack_files(
     bytes_max: int = BYTES_MAX,
     followed: Collection[str] = (),
     substitutes: Mapping[str, str] = _NO_SUBSTITUTES,
+    rule: LargeFileRule = NO_LARGE_FILES,
 ) -> PackResult:
     """Pack the named files under `root`. Raise UserError if they are too large.
 
     The `followed` links are stored as their targets. `substitutes` has other paths from which to read some names.
     """
-    return _pack(root, names, out, FILES_MAX, bytes_max, "w", _read_index_modes(root), followed, substitutes)
+    return _pack(root, names, out, FILES_MAX, bytes_max, "w", _read_index_modes(root), followed, substitutes, rule)
 
 
-def fits_in_source(root: Path, names: Collection[str], bytes_max: int) -> bool:
+def fits_in_source(root: Path, names: Collection[str], bytes_max: int, rule: LargeFileRule) -> bool:
     """Return whether the tar file of these files is within the limits."""
     if len(names) > FILES_MAX:
         return False
     size_bytes = tarfile.RECORDSIZE
     for name in names:
         with suppress(FileNotFoundError, PermissionError):  # packing skips these
-            size_bytes += os.lstat(f"{root}/{name}").st_size + len(os.fsencode(name)) + _ENTRY_OVERHEAD_BYTES
+            size_bytes += rule.count(name, os.lstat(f"{root}/{name}").st_size)
+            size_bytes += len(os.fsencode(name)) + _ENTRY_OVERHEAD_BYTES
     return size_bytes <= bytes_max
 
 
@@ -152,6 +171,7 @@ def _pack(
     modes: Mapping[str, int] = _NO_MODES,
     followed: Collection[str] = (),
     substitutes: Mapping[str, str] = _NO_SUBSTITUTES,
+    rule: LargeFileRule = NO_LARGE_FILES,
 ) -> PackResult:
     names = sorted(unsorted, key=os.fsencode)
     if len(names) > files_max:
@@ -159,6 +179,7 @@ def _pack(
     skipped: list[str] = []
     sizes: dict[str, int] = {}
     attributes: dict[str, Attributes] = {}
+    large: dict[str, str] = {}
     total = 0
     with tarfile.open(out, mode, format=tarfile.PAX_FORMAT) as tar:
         for name in names:
@@ -176,19 +197,23 @@ def _pack(
                 continue
             if name not in followed:
                 info.mode = modes.get(name, info.mode)
-            sizes[name] = info.size
-            total += info.size
+            sizes[name] = rule.count(name, info.size)
+            total += sizes[name]
             if total > bytes_max:
                 raise build_size_error(root, bytes_max, sizes)
             try:
-                _add(tar, info, path)
+                if info.size > rule.bytes_max:
+                    open(path, "rb").close()  # an unreadable file is skipped
+                    large[name] = path
+                else:
+                    _add(tar, info, path)
                 attributes[name] = Attributes(stat.S_IFMT(status.st_mode) | info.mode, status.st_mtime_ns)
             except PermissionError as error:
                 skipped.append(f"{name}: {error.strerror}")
             except FileNotFoundError:
                 total -= sizes.pop(name)
         end = tar.offset
-    return PackResult(frozenset(attributes), total, tuple(skipped), attributes, end)
+    return PackResult(frozenset(attributes), total, tuple(skipped), attributes, end, large)
 
 
 def _add(tar: tarfile.TarFile, info: tarfile.TarInfo, path: str) -> None:

@@ -117,8 +117,9 @@ class LocalArtifactStore:
             raise UserError(f"the artifact {artifact.name} no longer exists or is damaged", "run the workflow again")
         return self._run_blobs.get_path(artifact.blob)
 
-    async def fetch(self, blob: Cid) -> Path:
+    async def fetch(self, blob: Cid, size_bytes: int = 0) -> Path:
         """Return the path of a blob. Raise UserError if it no longer exists."""
+        del size_bytes
         await trio.lowlevel.checkpoint()
         for blobs in (self._run_blobs, self._cache_blobs):
             if await blobs.verify(blob):

@@ -142,15 +142,16 @@ class BlobArtifactStore:
         """Store a file durably, using constant memory."""
         return self._put_file(path)
 
-    async def fetch(self, blob: Cid) -> Path:
+    async def fetch(self, blob: Cid, size_bytes: int = 0) -> Path:
         """Return the local path of a blob, fetching it if needed. Raise UserError if no peer has it."""
         if not await self._blobs.verify(blob):
             if self._fetch is None:
                 self._unavailable.add(blob)
                 raise UserError(f"blob {blob} is no longer stored on this machine")
             cache = next((cache for cache in self._caches() if cache.blob == blob), None)
+            size_bytes = cache.size_bytes if cache else self._artifact_sizes.get(blob, size_bytes)
             try:
-                await self._fetch(blob, cache.size_bytes if cache else self._artifact_sizes.get(blob, 0), cache is None)
+                await self._fetch(blob, size_bytes, cache is None)
             except UserError:
                 self._unavailable.add(blob)
                 raise

@@ -60,8 +60,11 @@ class ArtifactStore(Protocol):
         """Store a file durably, using constant memory, and return its CID."""
         ...
 
-    async def fetch(self, blob: Cid) -> Path:
-        """Return the local path of a blob, fetching it if needed. Raise UserError if no peer has it."""
+    async def fetch(self, blob: Cid, size_bytes: int = 0) -> Path:
+        """Return the local path of a blob, fetching it if needed. Raise UserError if no peer has it.
+
+        Given the size of a blob that is neither an artifact nor a cache, nearby members can share its download.
+        """
         ...
 
 

@@ -23,6 +23,7 @@ from coterie.actions.runner.built_in.action import (
 )
 from coterie.actions.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie.actions.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
+from coterie.actions.runner.built_in.large_source_files import add_large_files, find_large_files
 from coterie.actions.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout, take_tree
 from coterie.actions.runner.job_helpers.git.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.actions.runner.jobs.contexts import REMOTE_VARIABLE
@@ -51,7 +52,9 @@ async def _check_out(call: ActionCall) -> None:
     mirror = None if is_run_repository or approved else call.find_mirror(*repository.split("/"))
     if call.withholds_mirrors and not is_run_repository:
         call.write(f"Fetching {repository} from its host. {WITHHELD_HINT}")
-    attributes = await _copy_attributes(call) if is_run_repository else ""
+    large_files = await find_large_files(call) if is_run_repository else []
+    # Restoring the attributes needs all files, so with large ones, it is left to `add_large_files`.
+    attributes = await _copy_attributes(call) if is_run_repository and not large_files else ""
     has_files = is_run_repository and await _move_spare_tree(call, directory, attributes)
     if call.source is not None and is_run_repository:
         archive = "" if has_files else await _copy_source(call, call.source)
@@ -77,6 +80,8 @@ async def _check_out(call: ActionCall) -> None:
         if response.get("commit") and response.get("has_repository", True):
             source = call.workspace.root.resolve() / call.workspace.source.relative_to(call.workspace.root)
             git_dirs.add(source / Path(directory).relative_to(call.source_dir) / ".git")
+    if large_files:
+        await add_large_files(call, large_files, await _copy_attributes(call))
     if response.get("has_extra_history"):  # another commit with this tree would not have it
         call.trace.record_commit()
     if is_run_repository:

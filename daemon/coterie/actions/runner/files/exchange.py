@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Self
+from typing import BinaryIO, Final, Self
 
 from coterie.system.disk import translate_disk_errors
 
@@ -60,6 +60,10 @@ class ExchangeDirectory:
             finally:
                 os.close(descriptor)
 
+    def open_new(self, name: str) -> BinaryIO:
+        """Create a new file, and open it for writing. Raise OSError or UnexpectedFile."""
+        return os.fdopen(self._open_new(name), "wb")
+
     def _open_new(self, name: str) -> int:
         try:
             descriptor = os.open(name, _CREATE_FLAGS, 0o600, dir_fd=self._dir_fd)
@@ -95,7 +99,7 @@ class ExchangeDirectory:
         with (
             translate_disk_errors(self._directory),
             source.open("rb") as file,
-            os.fdopen(self._open_new(name), "wb") as out,
+            self.open_new(name) as out,
         ):
             remaining = os.fstat(file.fileno()).st_size if bytes_max is None else bytes_max
             while chunk := file.read(min(remaining, _CHUNK_BYTES)):

@@ -335,8 +335,8 @@ class GuardedArtifactStore:
     def put_file(self, path: Path) -> Cid:
         return self._store.put_file(path)
 
-    async def fetch(self, blob: Cid) -> Path:
-        path = await self._store.fetch(blob)
+    async def fetch(self, blob: Cid, size_bytes: int = 0) -> Path:
+        path = await self._store.fetch(blob, size_bytes)
         if self._trace.is_enabled:
             for cache in self.list_caches():
                 if cache.blob == blob:

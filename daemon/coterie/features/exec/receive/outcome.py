@@ -18,6 +18,7 @@ from coterie.features.exec.receive.shortened_lists import print_some
 from coterie.features.exec.receive.shown_output import ShownOutput
 from coterie.formats.command_outputs import ADVICE_OUTPUT, EXIT_CODE_OUTPUT, FAULT_OUTPUT, WARNINGS_OUTPUT
 from coterie.formats.humanize import format_count, format_names
+from coterie.formats.input_index import INDEX_ARTIFACT
 from coterie.formats.map_progress import TEXT_CHARS_MAX
 from coterie.source.attributes import ATTRIBUTES_ARTIFACT
 from coterie_protocols.names import RUN_CHARS_SHOWN
@@ -90,7 +91,7 @@ def conclude(client: Client, run: "RunDocument", options: DeliveryOptions, scrat
         print_message(f"for its results without any input: {format_output(run['run'])}")
         return 1
     artifacts = client.list_stored_artifacts(run["run"])
-    artifacts.discard(ATTRIBUTES_ARTIFACT)  # every run starts with it
+    artifacts -= {ATTRIBUTES_ARTIFACT, INDEX_ARTIFACT}  # the run has started with them
     failures: list[Failure] = []
     names: list[str] = []
     has_all_files = True

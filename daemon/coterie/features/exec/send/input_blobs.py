@@ -34,9 +34,10 @@ class InputBlobs:
         self._stored: list[Cid] = []
         self._renewed_at = monotonic()
 
-    def is_large(self, size: int) -> bool:
-        """Any other file fits in a pack, even if it cannot be compressed."""
-        return size > min(SMALL_FILE_BYTES_MAX, self._uploads.blob_bytes_max // 2)
+    @property
+    def small_bytes_max(self) -> int:
+        """A file of this size fits in a pack, even if it cannot be compressed."""
+        return min(SMALL_FILE_BYTES_MAX, self._uploads.blob_bytes_max // 2)
 
     def store_pack(self, path: Path) -> Cid:
         with path.open("rb") as file:

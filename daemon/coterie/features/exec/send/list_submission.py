@@ -128,7 +128,7 @@ class ListSubmission(Submission):
         return text
 
     def _pack_source(self) -> set[str]:
-        in_tree = pack_source(self._command, self._uploads)
+        in_tree = pack_source(self._command, self._uploads, self._input_blobs)
         if in_tree and self._done is not None:
             names = b"".join(os.fsencode(name) + b"\0" for name in sorted(in_tree))
             self._uploads.append_to_source([(INPUTS_FILE, names)])

@@ -15,11 +15,11 @@ class SingleSubmission(Submission):
         return [list(self._command.builder.invocation.arguments)]
 
     def measure(self) -> int:
-        pack_source(self._command, self._uploads)
+        pack_source(self._command, self._uploads, self._input_blobs)
         return self._uploads.measure() + sum(path.stat().st_size for path in self._list_output_seed() if path.is_file())
 
     def _upload_files(self) -> str:
-        pack_source(self._command, self._uploads)
+        pack_source(self._command, self._uploads, self._input_blobs)
         self._refuse_secrets_in_seeds()
         if self._files.output_seed and self._files.output_seed.members:
             self._files.output_seed.upload(self._uploads)

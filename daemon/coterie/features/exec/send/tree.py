@@ -7,7 +7,7 @@ import shlex
 import sys
 import tarfile
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import IO
@@ -23,7 +23,7 @@ from coterie.source.home_directories import contains_home
 from coterie.source.outgoing import CREDENTIALS_REASON
 from coterie.source.relative_paths import is_placeholder, is_within
 from coterie.source.selection import Selection
-from coterie.source.tree import fits_in_source
+from coterie.source.tree import NO_LARGE_FILES, LargeFileRule, fits_in_source
 from coterie.source.work_tree import FILES_MAX, LARGEST_FILES_SHOWN, TreeTooLarge
 from coterie_protocols.errors import UserError, format_truncated_list
 
@@ -61,6 +61,8 @@ class LocalTree(Selection):
         self.own_outputs = identify_outputs(record, failed)
         self.packed_end = 0
         """The offset after the files that `pack_source` has written."""
+        self.large_files: Mapping[str, str] = {}
+        """The path of each file that `pack_source` has left to travel as blobs, by its name."""
         self._included_files: Collection[str] = ()
         self._selections: dict[tuple[frozenset[str], frozenset[str]], set[str]] = {}
 
@@ -107,7 +109,12 @@ class LocalTree(Selection):
         ]
 
     def pack_source(
-        self, tar: Path, added: Collection[str], removed: Collection[str], bytes_max: int = DEFAULT_BLOB_BYTES_MAX
+        self,
+        tar: Path,
+        added: Collection[str],
+        removed: Collection[str],
+        bytes_max: int = DEFAULT_BLOB_BYTES_MAX,
+        rule: LargeFileRule = NO_LARGE_FILES,
     ) -> set[str]:
         """Write the source tree, with the `added` files and without the `removed` ones, which travel separately.
 
@@ -121,15 +128,17 @@ class LocalTree(Selection):
         tracked = self.select(filter(self.is_tracked, self._sources_without_records.intersection(removed)), ())
         candidates = selected | tracked
         candidates -= {name for name in tracked - selected if not self.has_content(name, candidates)}
-        if tracked and fits_in_source(self.root, candidates, bytes_max):
+        if tracked and fits_in_source(self.root, candidates, bytes_max, rule):
             selected = candidates
         try:
-            result = self.pack(tar, selected, added, bytes_max)
+            result = self.pack(tar, selected, added, bytes_max, rule)
         except TreeTooLarge:
-            raise self._explain_size(selected, bytes_max) from None
-        if tar.stat().st_size > bytes_max:
-            raise self._explain_size(selected, bytes_max)
+            raise self._explain_size(selected, bytes_max, rule) from None
+        large_bytes = sum(rule.count(name, os.path.getsize(path)) for name, path in result.large.items())
+        if tar.stat().st_size + large_bytes > bytes_max:
+            raise self._explain_size(selected, bytes_max, rule)
         self.packed_end = result.end
+        self.large_files = result.large
         for skipped in result.skipped:
             print_message(f"excluded from the source tree: {skipped}")
         if CREDENTIALS_REASON in self.withheld.values():
@@ -162,14 +171,14 @@ class LocalTree(Selection):
         directories = {Path(output), *Path(output).parents}
         return {str(top / name) for top in directories for name in read_deliveries(self.root / top)}
 
-    def _explain_size(self, names: Collection[str], bytes_max: int) -> UserError:
+    def _explain_size(self, names: Collection[str], bytes_max: int, rule: LargeFileRule) -> UserError:
         if len(names) > FILES_MAX:
             [(top, count)] = Counter(name.partition("/")[0] for name in names).most_common(1)
             problem = f"the source tree has more than {FILES_MAX:,} files, {count:,} of them in {top}"
         else:
-            sizes = Counter(
-                {name: os.stat(self.root / name, follow_symlinks=name in self.followed).st_size for name in names}
-            )
+            sizes = Counter[str]()
+            for name in names:
+                sizes[name] = rule.count(name, os.stat(self.root / name, follow_symlinks=name in self.followed).st_size)
             largest = sizes.most_common(LARGEST_FILES_SHOWN)
             top = largest[0][0]
             shown = ", ".join(f"{self.to_item(name)} ({format_binary_size(size)})" for name, size in largest)

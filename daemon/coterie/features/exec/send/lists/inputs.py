@@ -72,7 +72,7 @@ class InputPacker:
             mode = stat.S_IMODE(status.st_mode)
             if is_in_tree:
                 return InputFile(mode, status.st_mtime_ns)
-            if self._blobs.is_large(status.st_size):
+            if status.st_size > self._blobs.small_bytes_max:
                 parts = self._store_file(item, file, Path(path), status)
                 return InputFile(mode, status.st_mtime_ns, (), parts, has_holes(status))
             piece = self._add(position, item, read_range(file, 0, status.st_size))
@@ -84,7 +84,7 @@ class InputPacker:
         with self._open, chunks.path.open("rb") as file:
             cids = FileCids(file.fileno())
             for position, (number, item) in enumerate(selected):
-                if self._blobs.is_large(chunks.measure(number)):
+                if chunks.measure(number) > self._blobs.small_bytes_max:
                     yield Item(item, InputFile(0, 0, (), self._store_large(file, chunks.list_ranges(number), cids)))
                 else:
                     yield Item(item, InputFile(0, 0, (self._add(position, item, chunks.iter_content(file, number)),)))
