@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from coterie.formats.input_index import INDEX_ARTIFACT, InputIndex
 from coterie.lists.host_names import find_host
 from support.exec_changes import shell
 from support.exec_user import WAIT_S_MAX, User, find_run, finish
@@ -44,8 +45,9 @@ def test_only_changed_and_new_files_run_and_travel(user) -> None:
     assert stdout.decode().splitlines() == [f"'in/{number:04}' -> 'out/{number + 1}'" for number in changed]
     assert "skipped 1,990 of 2,010 items" in messages
     assert (user.tree / "out/201").read_text() == "new 200"
-    artifacts = user.daemon.client.artifacts(user.daemon.client.runs(1)["runs"][0]["run"])["artifacts"]
-    assert sum(entry["size_bytes"] for entry in artifacts if entry["name"].startswith("inputs")) < 2000
+    run = user.daemon.client.runs(1)["runs"][0]["run"]
+    index = InputIndex.decode_untrusted(b"".join(user.daemon.client.artifact(run, INDEX_ARTIFACT)))
+    assert 0 < sum(next(user.daemon.data_dir.glob(f"blobs/*/{pack}")).stat().st_size for pack in index.packs) < 2000
     assert "all items are done" in user.run(*command)[1]
 
 

@@ -168,6 +168,13 @@ def test_an_item_sees_only_its_own_input(user) -> None:
     assert stdout == "1\n" * 30
 
 
+def test_large_inputs_and_source_files_are_in_the_tree_and_belong_to_the_job(user) -> None:
+    for name in ("a.txt", "b.txt", "src/model"):
+        user.write(name, name[0] * 2**21)
+    script = 'ls | grep txt; [ -O "$1" ] && [ -O src/model ]; cat "$1" src/model | tr -s abs; echo'
+    assert run_list(user, "--each-file '*.txt'", script)[0] == "a.txt\nas\nb.txt\nbs\n"
+
+
 def test_what_one_command_leaves_is_kept(user) -> None:
     script = "echo weights >model.bin; echo more >>src/note; rm list; mkdir ~/results; echo r >~/results/r; echo done"
     stdout, stderr = user.run("sh", "-c", script, code=LEFT)
