@@ -38,7 +38,7 @@ Distributed maps and `coterie exec`:
   coterie.features.exec.send.items:LIST_BYTES_MAX: Size of the list of `--each`
   coterie.features.exec.send.items:ITEM_BYTES_MAX: Size of one item
   coterie.lists.plan:GROUP_ITEMS_MAX: Items that share an output directory with `--batch-size`
-  coterie.formats.input_index:SMALL_FILE_BYTES_MAX: Size of an input file that is packed with others
+  coterie.formats.input_index:SMALL_FILE_BYTES_MAX: Size of an input or a result that is packed with others
   coterie.lists.pilots:PILOTS_MAX: Machines that run a list, or slots if it has resource labels
   coterie.lists.pilots:SPARE_PILOTS: Machines or such slots that can join a list after its submission
   coterie.features.items.ledger.ledger:LANES_PER_SLOT_MAX: Items that share one slot with `--jobs`

@@ -176,6 +176,19 @@ def test_large_results_are_blobs_of_their_content_and_become_artifacts_on_demand
     assert {path.name: path.read_bytes() for path in user.tree.glob("got/*.files/files/out/*")} == files
 
 
+def test_a_delivered_result_is_the_next_input_until_it_is_edited(cluster, user) -> None:
+    script = "head -c 2M /dev/urandom >out/$1; touch -d 2020-01-01 out/$1"
+    user.run("--on", "two", "--output", "out", *each(user, "ab", script))
+    contents = [(user.tree / "out" / name).read_bytes() for name in "ab"]
+    cached = "".join(path.read_text() for path in user.home.rglob("file-cids/*"))
+    assert compute_file_cid(contents[0]) in cached
+
+    contents[1] = contents[1][::-1]
+    (user.tree / "out" / "b").write_bytes(contents[1])
+    assert user.run("--on", "two", "--each-file", "out/*", "cat")[0] == b"".join(contents)
+    assert list_holders(cluster, contents[0]) == ["one", "two"]
+
+
 def test_a_sparse_result_stays_sparse(user) -> None:
     user.run("--output", "out", *each(user, "a", "echo start >out/$1; truncate -s 16M out/$1"))
     path = user.tree / "out" / "a"

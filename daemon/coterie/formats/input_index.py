@@ -16,7 +16,7 @@ from coterie_protocols.names import Cid
 
 INDEX_ARTIFACT: Final = "coterie.input-index"
 SMALL_FILE_BYTES_MAX: Final = 1024**2
-"""A larger input is not packed with others. Its blobs have exactly its content."""
+"""A larger input or result is not packed with others. Its blobs have exactly its content."""
 INDEX_BYTES_MAX: Final = 128 * 1024**2
 _MEMBER: Final = "index.json"
 

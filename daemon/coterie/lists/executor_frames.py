@@ -11,8 +11,6 @@ SOCKET_VARIABLE: Final = "COTERIE_PILOT_SOCKET"
 SETTINGS_VARIABLE: Final = "COTERIE_PILOT"
 """A JSON object with the `list_version`, the `part_bytes` of a blob, the `memory` limit of a try, whether
 the pilot `is_serial`, the best `separation`, and among how many `items_at_once` the job's CPUs are divided."""
-LARGE_BYTES_MIN: Final = 1024**2 + 1
-"""A file or a standard output of this size gets blobs that have only its content."""
 INLINE_BYTES_MAX: Final = 1024**2
 INLINE_FILES_MAX: Final = 100
 """A larger output travels as an archive."""

@@ -1,6 +1,5 @@
 """Reads the committed results of a list, for commands, for the Python client and for the jobs that follow a map."""
 
-import io
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from contextlib import ExitStack
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import IO, Any, Final, NamedTuple, Protocol
 from zipfile import ZipFile
 
 from coterie.formats.file_archive import FileEntry, iter_entries
+from coterie.lists.large_content import LargeContent
 from coterie.lists.opened import decode_names
 from coterie.lists.order import ResultOrder
 from coterie.lists.plan import VERSION
@@ -165,7 +165,7 @@ class OutputReader:
                 with archive.open(info) as content:
                     yield entry, content
         for entry, parts in row.large_files:
-            with io.BufferedReader(_ChunkStream(self._iter_parts(parts))) as content:
+            with LargeContent(parts, self._iter_parts(parts)) as content:
                 yield entry, content
 
     def iter_stdout(self, record: Record) -> Iterator[bytes]:
@@ -207,27 +207,6 @@ class OutputReader:
                 yield chunk
             if size != part.size:
                 raise EOFError("an item's output does not have the size that its row states")
-
-
-class _ChunkStream(io.RawIOBase):
-    def __init__(self, chunks: Generator[bytes]) -> None:
-        self._chunks = chunks
-        self._rest = memoryview(b"")
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any, /) -> int:
-        if not self._rest:
-            self._rest = memoryview(next(filter(None, self._chunks), b""))
-        size = min(len(buffer), len(self._rest))
-        buffer[:size] = self._rest[:size]
-        self._rest = self._rest[size:]
-        return size
-
-    def close(self) -> None:
-        self._chunks.close()
-        super().close()
 
 
 def _read_range(member: IO[bytes], offset: int, size: int) -> Iterator[bytes]:

@@ -24,9 +24,10 @@ from coterie.formats.file_archive import (
     describe_unreturned,
     open_scanned,
 )
+from coterie.formats.input_index import SMALL_FILE_BYTES_MAX
 from coterie.formats.result_guard import ResultGuard
 from coterie.lists.executor.connection import Connection
-from coterie.lists.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, LARGE_BYTES_MIN, FromExecutor
+from coterie.lists.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, FromExecutor
 from coterie.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, LargeFile, Part, Record, Row
 
 PROBLEMS_SHOWN_MAX: Final = 3
@@ -102,13 +103,13 @@ class Results:
         return rows[0], None
 
     def _store_large_stdout(self, row: Row, offset: int) -> Row:
-        if row.stdout_size < LARGE_BYTES_MIN:
+        if row.stdout_size <= SMALL_FILE_BYTES_MAX:
             return row
         return row._replace(stdout_parts=self._store(self.stdout.fileno(), offset, row.stdout_size))
 
     def _store_large_files(self, directory: Path, scan: Scan) -> tuple[tuple[LargeFile, ...], Scan]:
         """Also return the rest of the scan."""
-        large = [entry for entry in scan.entries if entry.size >= LARGE_BYTES_MIN]
+        large = [entry for entry in scan.entries if entry.size > SMALL_FILE_BYTES_MAX]
         if not large:
             return (), scan
         files: list[LargeFile] = []
@@ -118,7 +119,7 @@ class Results:
                 files.append(self._store_file(scan.locate(directory, entry), entry))
             except UnreadableContent as error:
                 problems.append(describe_unreturned(entry.name, str(error)))
-        small = [entry for entry in scan.entries if entry.size < LARGE_BYTES_MIN]
+        small = [entry for entry in scan.entries if entry.size <= SMALL_FILE_BYTES_MAX]
         return tuple(files), replace(scan, entries=small, problems=problems)
 
     def _store_file(self, path: Path, entry: FileEntry) -> LargeFile:

@@ -16,6 +16,9 @@ from coterie.features.exec.local.delivery_log import read_deliveries
 from coterie.features.exec.local.records import Destination, locate_record, write_record
 from coterie.features.exec.receive.local_files import NOTES_KEPT_MAX, LocalFiles
 from coterie.formats.file_archive import FileEntry
+from coterie.lists.large_content import LargeContent
+from coterie.lists.records import Part
+from coterie.source.file_cids import FileCids
 
 TIME_NS = 981_158_400_000_000_000
 
@@ -173,3 +176,23 @@ def test_a_change_that_is_only_in_the_write_ahead_log_is_a_local_change(tmp_path
     (tmp_path / "out" / "db-wal").write_text(log)
     assert bool(deliver(tmp_path, [file("out/db", "second")]).notes.changed) == is_changed
     assert (tmp_path / "out" / "db").read_text() == ("first" if is_changed else "second")
+
+
+def deliver_in_parts(top: Path) -> list[str | None]:
+    """Return the cached CIDs of the two parts afterward."""
+    content = LargeContent((Part("first", 3), Part("second", 2)), (chunk for chunk in (b"lar", b"ge")))
+    deliver(top, [(file("out/a", "large")[0], content)])
+    with (top / "out/a").open("rb") as delivered:
+        cids = FileCids(delivered.fileno())
+        return [cids.get([range(3)]), cids.get([range(3, 5)])]
+
+
+def test_the_cids_of_a_large_result_are_cached(tmp_path) -> None:
+    assert deliver_in_parts(tmp_path) == ["first", "second"]
+
+
+def test_a_local_file_that_is_kept_does_not_get_the_cids_of_the_result(tmp_path) -> None:
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/a").write_text("local")
+    os.utime(tmp_path / "out/a", ns=(TIME_NS, TIME_NS))
+    assert deliver_in_parts(tmp_path) == [None, None]

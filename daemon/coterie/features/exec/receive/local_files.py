@@ -3,7 +3,7 @@
 import hashlib
 import os
 import stat
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path, PurePosixPath
@@ -16,6 +16,9 @@ from coterie.features.exec.local.records import Destination
 from coterie.features.exec.options import name_output
 from coterie.features.exec.receive.changes.received import ReceivedChanges
 from coterie.formats.file_archive import CHUNK_BYTES, LEFT_PREFIX, FileEntry, escape_name, iter_entries
+from coterie.lists.large_content import LargeContent
+from coterie.lists.records import Part
+from coterie.source.file_cids import FileCids, prune_file_cids
 from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.relative_paths import is_in_git, is_within
 from coterie.system.directories import ignores_case, open_directory
@@ -102,6 +105,7 @@ class LocalFiles:
         self._shared_directory: PurePosixPath | None = None
         """The last directory that has kept its name. It has that for every owner, so it need not be claimed again."""
         self._with_old_journals: list[str] = []
+        self._has_large_files = False
         self.notes = notes or DeliveryNotes()
         self._elsewhere = {
             name_output(path): LocalFiles(
@@ -223,18 +227,21 @@ class LocalFiles:
             self._draft_directory = path.parent
         with open_directory(self._top, path.parts[:-1], creates=True) as parent:
             try:
-                digest = self._write_draft(entry, content, parent)
+                digest, draft = self._write_draft(entry, content, parent)
                 self._log.ignores_case |= ignores_case(self._draft, parent)
                 path, is_new = self._claim(path, Claim(digest, owner))
                 if is_new:
                     self._place_draft(entry, digest, parent, path)
+                if is_new and isinstance(content, LargeContent):
+                    _record_cids(parent, path.name, draft, content.parts)
+                    self._has_large_files = True
             finally:
                 with suppress(FileNotFoundError):  # it has been renamed
                     os.unlink(self._draft, dir_fd=parent)
         return path
 
-    def _write_draft(self, entry: FileEntry, content: IO[bytes], parent: int) -> str:
-        """Return the digest. Long runs of zeros become holes, so a sparse file stays sparse."""
+    def _write_draft(self, entry: FileEntry, content: IO[bytes], parent: int) -> tuple[str, os.stat_result]:
+        """Return the digest and the status. Long runs of zeros become holes, so a sparse file stays sparse."""
         digest = hashlib.sha256()
         with open(os.open(self._draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent), "wb") as file:
             while chunk := content.read(CHUNK_BYTES):
@@ -245,7 +252,7 @@ class LocalFiles:
                     file.write(chunk)
             file.flush()
             self._set_metadata(file.fileno(), entry)
-        return digest.hexdigest()
+            return digest.hexdigest(), os.fstat(file.fileno())
 
     def _place_draft(self, entry: FileEntry, digest: str, parent: int, path: PurePosixPath) -> None:
         name = str(path)
@@ -342,6 +349,8 @@ class LocalFiles:
     def close(self) -> None:
         for other in self._elsewhere.values():
             other.close()
+        if self._has_large_files:
+            prune_file_cids()
         if self._open_log is None:
             return
         with explain_log_errors(), closing(self._open_log) as log:
@@ -371,6 +380,29 @@ class LocalFiles:
                 self._set_metadata(directory, entry)
         except OSError:  # it has been moved since it was created
             self.notes.without_metadata.add(entry.name)
+
+
+def _record_cids(parent: int, name: str, draft: os.stat_result, parts: Sequence[Part]) -> None:
+    """Let a later command use a result as its input without reading it.
+
+    The rename changes the ctime, so this must follow it. By then, the name can lead to an edited or a kept file.
+    """
+    with (
+        suppress(OSError),
+        open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK, dir_fd=parent), "rb") as file,
+    ):
+        cids = FileCids(file.fileno())
+        status = cids.status
+        if not os.path.samestat(status, draft) or (status.st_size, status.st_mtime_ns) != (
+            draft.st_size,
+            draft.st_mtime_ns,
+        ):
+            return
+        start = 0
+        for part in parts:
+            cids.add([range(start, start + part.size)], part.blob)
+            start += part.size
+        cids.save()
 
 
 def _hash_file(parent: int, name: str) -> str:
