@@ -189,6 +189,23 @@ def test_a_delivered_result_is_the_next_input_until_it_is_edited(cluster, user) 
     assert list_holders(cluster, contents[0]) == ["one", "two"]
 
 
+def test_a_damaged_large_result_is_not_delivered_and_only_its_item_runs_again(cluster, user) -> None:
+    script = f"head -c 2M /dev/urandom >out/$1; [ $1 != c ] || [ -e {user.home}/repaired ]"
+    run = find_run(user.run("--on", "two", "--output", "out", *each(user, "abc", script), code=1)[1])
+    before = {name: (user.tree / "out" / name).read_bytes() for name in "ab"}
+    (user.tree / "out" / "b").unlink()
+    for daemon in cluster.daemons:
+        for blob in daemon.data_dir.glob(f"blobs/*/{compute_file_cid(before['b'])}"):
+            blob.write_bytes(before["b"][::-1])
+
+    assert "results are unavailable" in user.read(run, code=75)[1]
+    assert os.listdir(user.tree / "out") == ["a"]
+    (user.home / "repaired").touch()
+    user.run("--resume", run)
+    assert (user.tree / "out" / "a").read_bytes() == before["a"]
+    assert (user.tree / "out" / "b").stat().st_size == 2 * MIB
+
+
 def test_a_sparse_result_stays_sparse(user) -> None:
     user.run("--output", "out", *each(user, "a", "echo start >out/$1; truncate -s 16M out/$1"))
     path = user.tree / "out" / "a"
