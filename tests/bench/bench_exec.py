@@ -1,14 +1,14 @@
-"""Benchmark of `coterie exec` beside xargs, GNU parallel, HyperQueue, rsync over SSH and release 0.7.0.
+"""Benchmark of `coterie exec` beside xargs, GNU parallel, HyperQueue, TaskVine, rsync over SSH and release 0.7.0.
 
 Each case gets new daemons of each release (`exec_machines.py`). The other programs get the same two cores, share a file
-system and have no sandbox. HYPERQUEUE_PYTHON is an interpreter that has the package `hyperqueue`. CPU time is that of
-the whole machine, which must be idle otherwise. The start of the servers is excluded.
+system and have no sandbox. HYPERQUEUE_PYTHON is an interpreter that has the package `hyperqueue`, and TASKVINE_PYTHON
+one of conda-forge's `ndcctools`. CPU time and network traffic are those of the whole machine, which must be idle
+otherwise. The start of the servers is excluded.
 """
 
 import argparse
 import compileall
 import itertools
-import json
 import os
 import shutil
 import signal
@@ -17,28 +17,23 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from random import Random
-from statistics import median
-from typing import Final, TypeVar
+from typing import Final
 
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.exec_machines import Cost, Machines, measure_cost, run_command, start_machines
+from bench import exec_transfers
+from bench.exec_comparison import CURRENT, RELEASE, Bench, compare, compare_with_true, get_hyperqueue_python
+from bench.exec_machines import Machines, start_machines
 from bench.figures import Effort, Figure, main
 from bench.installations import ROOT, SOURCE_DIRS, Installation, install_versions
-from bench.rsync_over_ssh import DROP_FIRST_BYTE, can_run_rsync_over_ssh, serve_round_trips
 from coterie.actions.runner.spare_preparer import IDLE_S
 from support.real_daemon import make_isolated_env
 
-T = TypeVar("T")
-
-RELEASE: Final = "0.7.0"
-CURRENT: Final = "this version"
 ROUNDS: Final = 3
 QUICK_SCALE: Final = 0.01
 TREE_FILE_BYTES: Final = 4096
@@ -58,128 +53,7 @@ for item in $(cat "$2"); do
     git worktree remove ../worktree
 done
 """
-HYPERQUEUE: Final = """
-import json
-from hyperqueue import Job, LocalCluster
-from hyperqueue.cluster import WorkerConfig
-with LocalCluster() as cluster:
-    for _ in range(2):
-        cluster.start_worker(WorkerConfig(cores=1))
-    client = cluster.client()
-    print("ready", flush=True)
-    job = Job()
-    for arguments in json.loads(input()):
-        job.program(arguments, stdout=None, stderr=None)
-    assert client.wait_for_jobs([client.submit(job)])
-    print("ready", flush=True)
-"""
-ONLY_LOOPBACK: Final = ("unshare", "-rnu", "sh", "-ec", 'ip link set lo up; hostname localhost; exec "$@"', "sh")
-
-
-@dataclass(frozen=True, slots=True)
-class Bench:
-    """The files of a case are in `tree`, and its list is beside that. `scale` multiplies its counts and durations."""
-
-    installations: Mapping[str, Installation]
-    tree: Path
-    rounds: int
-    scale: float
-
-    def count(self, full: int) -> int:
-        return max(1, round(full * self.scale))
-
-    def write_list(self, items: Iterable[object]) -> str:
-        path = self.tree.with_name("list")
-        path.write_text("".join(f"{item}\n" for item in items))
-        return str(path)
-
-    def repeat(self, measure_once: Callable[[], float]) -> float:
-        return median(measure_once() for _ in range(self.rounds))
-
-    @contextmanager
-    def start_releases(self) -> Iterator[dict[str, Machines]]:
-        with ExitStack() as stack:
-            yield {
-                release: stack.enter_context(start_machines(installation, self.tree))
-                for release, installation in self.installations.items()
-            }
-
-    def take_turns(self, releases: Mapping[str, Machines], measure_once: Callable[[Machines], T]) -> dict[str, list[T]]:
-        """The speed of a virtual machine drifts by more than the releases differ, so each round measures all."""
-        results: dict[str, list[T]] = {release: [] for release in releases}
-        for _ in range(self.rounds):
-            for release, machines in releases.items():
-                results[release].append(measure_once(machines))
-                machines.settle()
-        return results
-
-    def alternate(
-        self, releases: Mapping[str, Machines], measure_once: Callable[[Machines], float]
-    ) -> dict[str, float]:
-        return {release: median(values) for release, values in self.take_turns(releases, measure_once).items()}
-
-    def measure_releases(self, measure_once: Callable[[Machines], float]) -> dict[str, float]:
-        with self.start_releases() as releases:
-            return self.alternate(releases, measure_once)
-
-    def measure_peer(self, program: str, measure_once: Callable[[], float]) -> float | None:
-        """Return None if the program is not installed."""
-        return self.repeat(measure_once) if shutil.which(program) else None
-
-    def measure_true(self, machines: Machines) -> float:
-        """Return the time of `exec -- true` in an empty directory."""
-        small = replace(machines, tree=self.tree.with_name("small"))
-        small.tree.mkdir(exist_ok=True)
-        return small.exec("--", "true").wall_s
-
-    def run(self, *command: str) -> Cost:
-        return run_command(self.tree, "taskset", "-c", list_two_cores(), *command)
-
-    def run_hyperqueue(self, commands: list[list[str]]) -> Cost:
-        command = ["taskset", "-c", list_two_cores(), *ONLY_LOOPBACK, get_hyperqueue_python(), "-c", HYPERQUEUE]
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
-        env = make_isolated_env(self.tree.parent)
-        with subprocess.Popen(command, cwd=self.tree, env=env, text=True, **pipes) as process:
-            signals = (line for line in process.stdout if line == "ready\n")
-            next(signals)
-            print(json.dumps(commands), file=process.stdin, flush=True)
-            cost = measure_cost(lambda: next(signals))
-        assert process.returncode == 0
-        return cost
-
-
 Cases = Mapping[str, Callable[[Bench], Iterator[Figure]]]
-
-
-def list_two_cores() -> str:
-    return ",".join(map(str, sorted(os.sched_getaffinity(0))[:2]))
-
-
-def get_hyperqueue_python() -> str:
-    return os.environ.get("HYPERQUEUE_PYTHON", "")
-
-
-def compare(
-    what: str, times_s: Mapping[str, float], peer: str, peer_s: float | None, goal: float | None
-) -> Iterator[Figure]:
-    """Yield a figure for each release. This version's `goal` is a multiple of the peer's time."""
-    for release, time_s in times_s.items():
-        figure = Figure(what=what if release == CURRENT else f"{what}, {release}", value=time_s, unit="s")
-        if peer_s is None:
-            yield replace(figure, note=f"{peer} is missing")
-        else:
-            yield replace(
-                figure, floor=peer_s, floor_is=peer, goal=goal * peer_s if goal and release == CURRENT else None
-            )
-
-
-def compare_with_true(
-    bench: Bench, what: str, measure_once: Callable[[Machines], float], goal: float
-) -> Iterator[Figure]:
-    with bench.start_releases() as releases:
-        true_s = bench.alternate(releases, bench.measure_true)
-        for release, time_s in bench.alternate(releases, measure_once).items():
-            yield from compare(what, {release: time_s}, "exec -- true", true_s[release], goal)
 
 
 def measure_short(bench: Bench) -> Iterator[Figure]:
@@ -262,30 +136,6 @@ def _exec_again(pause_s: float, arguments: Iterable[str], machines: Machines) ->
     return machines.exec(*arguments).wall_s
 
 
-def measure_transfer(bench: Bench) -> Iterator[Figure]:
-    """The CPU time of the whole machine includes sshd's sessions, which are not children of the client."""
-    count, inputs, outputs = bench.count(200), bench.tree / "in", bench.tree / "out"
-    inputs.mkdir()
-
-    def send_new_files(round_trip: Callable[[], Cost]) -> float:
-        for number in range(count):  # no machine may have them from an earlier round
-            (inputs / f"{number:03}").write_bytes(os.urandom(5_000_000))
-        cpu_s = round_trip().cpu_s
-        for path in inputs.iterdir():
-            is_exact = (outputs / path.name).read_bytes() == path.read_bytes()[1:]
-            assert is_exact, f"the result for {path} is wrong"
-        shutil.rmtree(outputs)
-        return cpu_s
-
-    arguments = ("--each-file", "in/*", "--output", "out", "sh", "-c", f"mkdir -p out; {DROP_FIRST_BYTE}", "sh")
-    times_s = bench.measure_releases(lambda machines: send_new_files(partial(machines.exec, *arguments)))
-    rsync_s = None
-    if can_run_rsync_over_ssh():
-        with serve_round_trips() as script:
-            rsync_s = bench.repeat(lambda: send_new_files(partial(bench.run, "sh", "-ec", script)))
-    yield from compare(f"{count} files of 5 MB, out and back: CPU", times_s, "rsync over SSH", rsync_s, 0.9)
-
-
 def measure_program(bench: Bench) -> Iterator[Figure]:
     names = [f"{number:03}.dna" for number in range(bench.count(300))]
     bases = bytes(b"ACGT"[byte % 4] for byte in range(256))
@@ -335,7 +185,7 @@ def measure_chunks(bench: Bench) -> Iterator[Figure]:
     times_s = bench.measure_releases(compress)
     peer = ("parallel", "-j2", "-k", "--pipepart", "-a", "big.jsonl", "gzip")
     peer_s = bench.measure_peer("parallel", lambda: bench.run(*peer).wall_s)
-    yield from compare(f"gzip on chunks of {size_mb} MB", times_s, "parallel --pipepart", peer_s, 2.5)
+    yield from compare(f"gzip on chunks of {size_mb} MB", times_s, "parallel --pipepart", peer_s, 1.4)
 
 
 def measure_branches(bench: Bench) -> Iterator[Figure]:
@@ -397,7 +247,7 @@ CASES: Final = {
     "uneven": measure_uneven,
     "setup": measure_setup,
     "tree": measure_tree,
-    "transfer": measure_transfer,
+    **exec_transfers.CASES,
     "program": measure_program,
     "uv": measure_uv,
     "chunks": measure_chunks,

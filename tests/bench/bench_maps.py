@@ -15,7 +15,8 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_exec import Bench, compare, compare_with_true, list_two_cores, run_cases
+from bench.bench_exec import run_cases
+from bench.exec_comparison import Bench, compare, compare_with_true, list_two_cores
 from bench.exec_machines import Cost, Machines, measure_cost, run_command
 from bench.figures import Figure
 from support.real_daemon import make_isolated_env

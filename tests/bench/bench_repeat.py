@@ -27,7 +27,8 @@ import psutil
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from bench.bench_exec import CURRENT, RELEASE, Bench, compare, run_cases
+from bench.bench_exec import run_cases
+from bench.exec_comparison import CURRENT, RELEASE, Bench, compare
 from bench.exec_machines import Cost, Machines, run_command
 from bench.figures import Figure
 from coterie.features.exec.local.delivery_log import Delivered, DeliveryLog
