@@ -7,9 +7,11 @@ client reads a result, it checks that it has been told which files were opened f
 import io
 import os
 import sqlite3
+from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import starmap, zip_longest
 from math import inf
 from pathlib import Path
 from zipfile import ZipFile
@@ -41,7 +43,7 @@ from coterie.features.state.saved_parts import KeptParts
 from coterie.features.state.saves import Slot, hash_json
 from coterie.features.state.store import StateStore
 from coterie.lists.opened import decode_names, encode_name
-from coterie.lists.plan import Item, Plan, name_list, write_items, write_plan
+from coterie.lists.plan import InputFile, Item, Piece, Plan, name_list, write_items, write_plan
 from coterie.lists.records import Part, Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie.node.store.blobs import BlobStore
 from coterie_protocols.clock.job_files import Artifact
@@ -64,6 +66,7 @@ CLIENT = "laptop"
 """It submits the list and reads its results, but runs nothing."""
 SET_UP_S = 0.5
 GIVE_BACK_S = 0.3
+FETCH_S = 0.4
 
 
 @dataclass(frozen=True)
@@ -134,6 +137,19 @@ class Services:
     reader: ResultReader
 
 
+@dataclass(frozen=True)
+class FakeInputs:
+    held: set[int]
+
+    async def list_held(self):
+        return sorted(self.held)
+
+    async def fetch(self, key):
+        if key not in self.held:
+            await trio.sleep(FETCH_S)
+            self.held.add(key)
+
+
 class FakeExecutor:
     """Follows the rules of `features/exec/job/executor/lane.py`."""
 
@@ -142,6 +158,7 @@ class FakeExecutor:
         self._machine = machine
         self._run_blobs = run_blobs
         self._run = run
+        self.inputs = FakeInputs(world.inputs[machine])
         self._killed = trio.Event()
         self._directories = {}
         self._set_up_file = f"set-up on {machine}"
@@ -162,6 +179,8 @@ class FakeExecutor:
         give_back_at = trio.current_time() + GIVE_BACK_S
         for attempt, line in zip(lease.tries, progress.lines, strict=True):
             directory = [] if lease.step is Step.SEPARATE else self._directories[lease.lane]
+            if (key := Item.decode(line).input_key) is not None:
+                await self.inputs.fetch(key)
             row = Row(attempt.position, Item.decode(line).text, 0, "", 0, 0)
             subject = row.item if self._world.plan.can_add else attempt.position
             behavior = self._world.behave(subject, attempt.number, self._machine)
@@ -190,7 +209,7 @@ class FakeExecutor:
         started.opened = (self._set_up_file, f"module {len(world.tries) // 2}")
         world.tries.append(started)
         try:
-            quiet_s = min(behavior.takes_s, give_back_at - trio.current_time())
+            quiet_s = min(behavior.takes_s, max(0, give_back_at - trio.current_time()))
             await self._work(quiet_s)
             if quiet_s < behavior.takes_s:
                 if len(progress.lines) > 1:
@@ -243,6 +262,8 @@ class ItemSwarm:
         self.behave: Callable[[int, int, str], Behavior] = lambda position, number, machine: Behavior()
         """In a crawl, it takes the item instead of its position."""
         self.items = [f"item {position}" for position in range(plan.total)]
+        self.inputs: dict[str, set[int]] = defaultdict(set)
+        """The packs that each machine has. With `plan.pack_starts`, each item has the pack with its position."""
         self.broken: set[str] = set()
         """The machines whose set-up fails."""
         self.before_result = trio.lowlevel.checkpoint
@@ -367,7 +388,8 @@ class ItemSwarm:
     async def _submit(self):
         buffer = io.BytesIO()
         with ZipFile(buffer, "w") as archive:
-            write_items(archive, map(Item, self.items))
+            files = (InputFile(0, 0, (Piece(position, 0, 1),)) for position in self.plan.pack_starts)
+            write_items(archive, starmap(Item, zip_longest(self.items, files)))
             write_plan(archive, self.plan)
         items = Artifact(name_list(DISPATCHER), self.swarm.blob(self.client, buffer.getvalue()), buffer.tell())
         for name in self.copies:

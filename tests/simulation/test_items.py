@@ -15,7 +15,7 @@ from coterie.features.items.ledger.ledger import Ledger
 from coterie.features.items.pilot.pilot import KILLED_EXIT_CODE
 from coterie.lists.plan import Plan
 from simulation.faults import Crash, Partition, Pause, Restart
-from simulation.items import CLIENT, Behavior, ItemSwarm, MortalSaves, name_workers
+from simulation.items import CLIENT, FETCH_S, Behavior, ItemSwarm, MortalSaves, name_workers
 from simulation.job_state import wait_until
 from simulation.lists import START_S
 
@@ -120,6 +120,36 @@ def test_no_item_starts_twice_at_most_once_but_some_do_otherwise(tmp_path, seed,
     assert (len(positions) == len(set(positions))) == is_at_most_once
     assert len(world.results) > 250
     assert world.status == ("failure" if is_at_most_once else "success")
+
+
+def build_world_with_inputs(directory, seed):
+    return ItemSwarm(directory, Plan(total=120, pack_starts=tuple(range(120))), seed=seed)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_items_go_where_their_inputs_are_also_after_the_dispatcher_is_lost(tmp_path, seed):
+    world = build_world_with_inputs(tmp_path, seed)
+    for position in range(120):
+        world.inputs[Random(position).choice(world.workers)].add(position)
+
+    async def restart_dispatcher():
+        await trio.sleep(5)
+        await world.strike(Restart(world.list_dispatchers()[-1].machine, 0, 1))
+
+    world.run(restart_dispatcher)
+
+    check_results(world)
+    check_commits(world)
+    assert len(world.list_dispatchers()) > 1
+    assert sum(map(len, world.inputs.values())) < 120 * 1.25  # a machine that has finished its share helps the others
+
+
+def test_the_next_input_arrives_while_an_item_runs(tmp_path):
+    world = build_world_with_inputs(tmp_path, 0)
+    world.run()
+    check_results(world)
+    assert sum(map(len, world.inputs.values())) == 120
+    assert world.tries[-1].ended_s - world.tries[0].started_s < 120 / (2 * len(world.workers)) * (1 + FETCH_S / 2)
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -31,6 +31,8 @@ ITEMS_MEMBER: Final = "items.jsonl"
 KNOWN_MEMBER: Final = "known.bin"
 SCHEDULED_ARCHIVE: Final = "coterie-exec-items/list.zip"
 """The archive of the plan and the items in the source tree of a schedule, whose runs cannot start with artifacts."""
+InputKey = int | str
+"""The number of a pack, or the first blob of a large file."""
 _ITEM_TYPES: Final = {"text": str, "shift": int, "key": str}
 _FILE_TYPES: Final = {"mode": int, "mtime_ns": int, "pieces": list, "parts": list, "is_sparse": bool}
 _PART_TYPES: Final = {"blob": str, "size": int}
@@ -55,7 +57,7 @@ class Plan:
     reservations: int = 0
     """With resource labels, how many pilots fit on the machines. Tries share one only if `jobs` is greater."""
     pack_starts: tuple[int, ...] = ()
-    """The first item of each pack of input files."""
+    """Each item whose `input_key` differs from that of the last one that has any."""
     failures_percent: float | None = None
     """Takes the place of `failures_max`, because the number of items can grow."""
     host_rate: float = 0.0
@@ -144,6 +146,14 @@ class Item(NamedTuple):
     """How many items before it were skipped."""
     key: str = ""
     """What identifies it in the record of `--done`."""
+
+    @property
+    def input_key(self) -> InputKey | None:
+        if self.file is None:
+            return None
+        if self.file.parts:
+            return self.file.parts[0].blob
+        return self.file.pieces[0].pack if self.file.pieces else None
 
     def encode(self) -> bytes:
         """Return one line of ASCII, even for a name that is not valid in any encoding."""

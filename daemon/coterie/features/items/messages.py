@@ -12,6 +12,7 @@ from pydantic import AfterValidator, Field, TypeAdapter, ValidationError
 from coterie.features.items.journal.journal import Cursor, Excerpt
 from coterie.features.items.ledger.leases import Lease, Retry, Verdict
 from coterie.lists.executor_frames import RETRY_ERROR_CHARS_MAX
+from coterie.lists.plan import InputKey
 from coterie.lists.records import FRAME_BYTES_MAX, FRAME_HEADER
 from coterie.node.ports.network import Unreachable
 from coterie_protocols.errors import BadMessage
@@ -19,6 +20,7 @@ from coterie_protocols.names import Cid, RunId
 
 ITEMS_SERVICE: Final = "items"
 LANES_MAX: Final = 4096
+HELD_INPUTS_MAX: Final = 200_000
 NOTICE_CHARS_MAX: Final = 2000
 OPENING_BYTES_MAX: Final = 32 * 1024**2
 """The limit of a stream's first message, whose sender has not shown a claim yet."""
@@ -34,12 +36,16 @@ def _check_retry(retry: Retry) -> Retry:
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """Opens a pilot's stream to the dispatcher with the claim `dispatcher`. `leases` are not known to be committed."""
+    """Opens a pilot's stream to the dispatcher with the claim `dispatcher`. `leases` are not known to be committed.
+
+    Its machine has the `inputs`.
+    """
 
     run: RunId
     dispatcher: Cid
     claim: Cid
     leases: tuple[Lease, ...]
+    inputs: Annotated[tuple[InputKey, ...], Field(max_length=HELD_INPUTS_MAX)] = ()
     version: Literal[1] = 1
     type: Literal["hello"] = "hello"
 
@@ -98,9 +104,10 @@ class Welcome:
 
 @dataclass(frozen=True, slots=True)
 class Granted:
-    """The items of the lease follow, as their lines of the list."""
+    """The items of the lease follow, as their lines of the list. The pilot will probably need `next_input` next."""
 
     lease: Lease
+    next_input: InputKey | None = None
     type: Literal["granted"] = "granted"
 
 

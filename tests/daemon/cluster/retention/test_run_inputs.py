@@ -135,3 +135,16 @@ async def test_a_pilot_gives_up_if_the_submitter_has_lost_an_input(holder: Holde
         holder.blobs.get_path(item).write_bytes(b"flip")
         with pytest.raises(CannotStartItems, match="no longer stored"):
             await fill(holder, run, [FilePart(item, 4)], tmp_path / "input")
+
+
+async def test_a_pilot_reports_and_prefetches_only_the_inputs_of_its_run(holder: Holder) -> None:
+    async with holder.member.start():
+        blobs = {name: holder.blobs.put(name.encode()) for name in ("gone", "pack", "part", "lost", "private")}
+        run = await submit(holder, InputIndex([blobs["gone"], blobs["pack"]], [blobs["part"], blobs["lost"]]))
+        for name in ("gone", "lost"):
+            holder.blobs.remove(blobs[name])
+        inputs = ItemInputs(holder.run_blobs, holder.member.peer.node.runs.get(run), None)
+        assert await inputs.list_held() == [1, blobs["part"]]
+        for key in (2, blobs["private"]):
+            with pytest.raises(BadMessage, match="not among"):
+                await inputs.fetch(key)

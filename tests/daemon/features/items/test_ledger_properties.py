@@ -25,10 +25,10 @@ plans = st.builds(
     retries=st.integers(0, 2),
     batch_size=st.integers(1, 5),
     is_grouped=st.booleans(),
-    pack_starts=st.sampled_from(((), (1,))),
     host_rate=st.sampled_from((0.0, 1.0)),
 ).map(lambda plan: replace(plan, host_rate=0.0) if plan.is_grouped else plan)
 HOSTS = 3
+input_keys = st.sampled_from((0, 1, "large", "other"))
 
 
 @dataclass
@@ -39,11 +39,12 @@ class Pilot:
 
 
 class History(RuleBasedStateMachine):
-    @initialize(plan=plans)
-    def start(self, plan):
+    @initialize(plan=plans, inputs=st.dictionaries(st.integers(0, 23), input_keys))
+    def start(self, plan, inputs):
+        self.inputs = {start: key for start, key in inputs.items() if start < plan.total}
         self.plan = plan
         self.total = plan.total
-        self.ledger = Ledger(plan, bytes(plan.total), hosts=self.index_hosts(bytes(plan.total)))
+        self.ledger = Ledger(plan, bytes(plan.total), hosts=self.index_hosts(bytes(plan.total)), inputs=self.inputs)
         self.now = 0.0
         self.host_starts_at = [-inf] * HOSTS
         self.next_start_at = -inf
@@ -77,6 +78,7 @@ class History(RuleBasedStateMachine):
             assert all(attempt.number <= self.plan.retries + 1 for attempt in lease.tries)
             assert not any(self.results[attempt.position] for attempt in lease.tries)
             self.pilots[machine].leases[lease.lane] = lease
+            self.ledger.reserve_input(machine)
             for attempt in lease.tries if self.plan.host_rate else ():
                 assert self.now >= self.host_starts_at[attempt.position % HOSTS]
                 self.host_starts_at[attempt.position % HOSTS] = self.now + 1 / self.plan.host_rate - 2 * LATENESS_S_MAX
@@ -151,6 +153,10 @@ class History(RuleBasedStateMachine):
         self.join(machine)
         self.assign()
 
+    @rule(machine=machines, keys=st.lists(input_keys))
+    def hold_inputs(self, machine, keys):
+        self.ledger.hold(machine, keys)
+
     @rule(machine=machines)
     def reconnect(self, machine):
         self.ledger.disconnect(machine)
@@ -162,7 +168,8 @@ class History(RuleBasedStateMachine):
         is_finished = bytes(self.results[position] for position in range(self.total))
         starts_at = max((self.now + 1 / rate for rate in (self.plan.rate, self.plan.host_rate) if rate), default=-inf)
         pauses = self.ledger.list_pauses(self.now)
-        self.ledger = Ledger(self.plan, is_finished, starts_at=starts_at, hosts=self.index_hosts(is_finished))
+        hosts = self.index_hosts(is_finished)
+        self.ledger = Ledger(self.plan, is_finished, starts_at=starts_at, hosts=hosts, inputs=self.inputs)
         for host, seconds in pauses.items():
             self.ledger.pause(host, seconds, self.now)
         for machine in MACHINES:

@@ -119,7 +119,7 @@ class ListSubmission(Submission):
         if subset.recipe is not None:
             inputs = {name: subset.recipe.inputs[name] for name in in_tree if name in subset.recipe.inputs}
             subset = replace(subset, recipe=replace(subset.recipe, inputs=inputs))
-        upload_list(self._uploads, subset, self._pack_items(packer, in_tree), packer)
+        upload_list(self._uploads, subset, self._pack_items(packer, in_tree))
         self._claim_name()
         if subset.plan.record_state and self._done is not None:
             from coterie.features.exec.send.lists.schedule_record import seed_record

@@ -39,7 +39,7 @@ from coterie.features.items.messages import (
     Welcome,
 )
 from coterie.lists.opened import OpenedFiles
-from coterie.lists.plan import KNOWN_ITEMS_MAX, Item, Plan
+from coterie.lists.plan import KNOWN_ITEMS_MAX, Item
 from coterie.lists.private_hosts import has_private_host
 from coterie.lists.records import Record, iter_records_untrusted
 from coterie.lists.tallies import shorten_text
@@ -117,7 +117,7 @@ class Dispatcher:
         self._awaited = set(crew.claims) if is_successor else set[Cid]()
         self._recovery_ends_at = now + RECOVERY_S_MAX
         self._committed_at = now
-        self.ledger = _restore_ledger(items.plan, committer.journal, hosts, now, is_successor=is_successor)
+        self.ledger = _restore_ledger(items, committer.journal, hosts, now, is_successor=is_successor)
         self.ledger.expect(crew.slots)
         self.problem = ""
         """Why the remaining items cannot run."""
@@ -166,6 +166,7 @@ class Dispatcher:
         self._dismiss(hello.claim)
         session = self._sessions[hello.claim] = _Session(member)
         self.ledger.join(hello.claim, member, hello.leases, trio.current_time())
+        self.ledger.hold(member, hello.inputs)
         self._awaited.discard(hello.claim)
         self._assign()
         try:
@@ -336,7 +337,7 @@ class Dispatcher:
         now = trio.current_time()
         for claim, lease in self.ledger.assign(now):
             lines = b"".join(self._items.read(attempt.position) for attempt in lease.tries)
-            self._sessions[Cid(claim)].outbox.put(Granted(lease), lines)
+            self._sessions[Cid(claim)].outbox.put(Granted(lease, self.ledger.reserve_input(claim)), lines)
         self._timer.deadline = self.ledger.find_deadline(now)
 
     async def _assign_when_due(self) -> None:
@@ -408,13 +409,16 @@ class Dispatcher:
         return Page(excerpt), b"".join(record.encode() for record in records)
 
 
-def _restore_ledger(plan: Plan, journal: Journal, hosts: Hosts | None, now: float, *, is_successor: bool) -> Ledger:
+def _restore_ledger(
+    items: ItemList, journal: Journal, hosts: Hosts | None, now: float, *, is_successor: bool
+) -> Ledger:
     """A successor waits for one interval, because the previous dispatcher may have started an item a moment ago."""
+    plan = items.plan
     manifest = journal.manifest
     interval_s = max((1 / rate for rate in (plan.rate, plan.host_rate) if rate), default=0.0)
     starts_at = now + interval_s if is_successor and interval_s else -inf
     budget = plan.items_max - (manifest.done + manifest.failed - manifest.kept) if plan.items_max else inf
-    ledger = Ledger(plan, bytes(journal.find_finished()), manifest.failed, starts_at, hosts, budget)
+    ledger = Ledger(plan, bytes(journal.find_finished()), manifest.failed, starts_at, hosts, budget, items.inputs)
     ledger.is_halting = manifest.has_left_files
     for host, seconds in manifest.pauses.items():
         ledger.pause(host, seconds, now)

@@ -29,6 +29,7 @@ from coterie.lists.plan import (
     PLAN_MEMBER,
     SCHEDULED_ARCHIVE,
     VERSION,
+    InputKey,
     Item,
     Plan,
 )
@@ -66,6 +67,8 @@ class ItemList:
                     self.plan = _decode_plan(member.read(PLAN_BYTES_MAX))
                 with zip_file.open(ITEMS_MEMBER) as member:
                     self._copy_lines(member)
+                self.inputs = dict(self._iter_inputs())
+                """The input of the items from each position on."""
                 self.recipe = Recipe.read_untrusted(zip_file) if self.plan.record_state else None
                 if self.plan.can_add:
                     self._index(zip_file)
@@ -78,6 +81,11 @@ class ItemList:
             if not line.endswith(b"\n") or self._offsets[-1] > LIST_BYTES_MAX:
                 raise BadMessage("an item is missing or too long")
             self._offsets.append(self._offsets[-1] + self._file.write(line))
+
+    def _iter_inputs(self) -> Iterator[tuple[int, InputKey]]:
+        for start in self.plan.pack_starts:
+            if start < len(self) and (key := Item.decode(self.read(start)).input_key) is not None:
+                yield start, key
 
     def _index(self, archive: ZipFile) -> None:
         self._insert(compute_key(item.text) for item in self)

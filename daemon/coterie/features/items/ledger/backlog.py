@@ -2,15 +2,16 @@
 
 import heapq
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from itertools import pairwise
 from math import inf
 from typing import Final
 
 from coterie.features.items.ledger.hosts import Hosts
 from coterie.features.items.ledger.machines import Failure
+from coterie.features.items.ledger.placement import Placement
+from coterie.lists.plan import InputKey
 
 WAITING_MAX: Final = 10_000
 """While this many items wait for a retry, no fresh ones start, so that quick failures cannot fill the memory."""
@@ -29,30 +30,19 @@ class Work:
     errors: tuple[str, ...] = ()
 
 
-@dataclass(slots=True)
-class _Span:
-    """The positions of one pack, without those at its start that are no longer fresh."""
-
-    start: int
-    end: int
-
-
 class Backlog:
     """An item is *fresh* until its first lease, and costs one byte. If it comes back, it *waits*, and goes first.
 
-    Each machine works through one pack of input files at a time, so that it need not fetch the others. With `hosts`,
-    those choose the fresh items, and delay the others. At most `budget` items stop being fresh.
+    The `placement` chooses the fresh items. With `hosts`, those choose them instead, and delay the others. At most
+    `budget` items stop being fresh.
     """
 
-    def __init__(self, is_fresh: bytearray, pack_starts: Sequence[int], hosts: Hosts | None, budget: float) -> None:
+    def __init__(self, is_fresh: bytearray, inputs: Mapping[int, InputKey], hosts: Hosts | None, budget: float) -> None:
         self._hosts = hosts
         self.budget = budget
         self._is_fresh = is_fresh
         self.fresh_count = is_fresh.count(1)
-        bounds = sorted({0, len(is_fresh), *pack_starts})
-        self._unopened = deque(_Span(start, end) for start, end in pairwise(bounds))
-        self._opened: dict[str, _Span] = {}
-        """The pack that each machine has opened last, even if that machine has left."""
+        self.placement = Placement(is_fresh, inputs)
         self._waiting: dict[int, Work] = {}
         self._delayed: list[tuple[float, int]] = []
         """A heap of the waiting items that are not due yet. It can have entries of items that were withdrawn."""
@@ -71,12 +61,7 @@ class Backlog:
         start = len(self._is_fresh)
         self._is_fresh += b"\1" * count
         self.fresh_count += count
-        if self._hosts is not None:
-            return
-        if self._unopened and self._unopened[-1].end == start:
-            self._unopened[-1].end += count
-        else:
-            self._unopened.append(_Span(start, start + count))
+        self.placement.extend(start, start + count)
 
     def put(self, work: Work, due_at: float) -> None:
         if work.is_suspect:
@@ -147,18 +132,4 @@ class Backlog:
         if self._hosts is not None:
             position = self._hosts.take_fresh(self._is_fresh)
             return None if position is None else self._begin(position)
-        span = self._opened.get(machine)
-        while span is None or not self._trim(span):
-            span = self._opened[machine] = self._open_next()
-        return self._begin(span.start)
-
-    def _open_next(self) -> _Span:
-        if self._unopened:
-            return self._unopened.popleft()
-        return max(filter(self._trim, self._opened.values()), key=lambda span: span.end - span.start)
-
-    def _trim(self, span: _Span) -> bool:
-        """Move the start of a span to its first fresh item, and return whether it has one."""
-        first = self._is_fresh.find(1, span.start, span.end)
-        span.start = span.end if first < 0 else first
-        return first >= 0
+        return self._begin(self.placement.choose(machine))

@@ -29,7 +29,7 @@ from coterie.features.items.ledger.machines import Failure, Machines
 from coterie.features.items.ledger.pilot_state import LEASE_ITEMS_MAX, HeldLease, PilotState
 from coterie.formats.retry_delays import compute_retry_delay
 from coterie.lists.host_names import find_host
-from coterie.lists.plan import Plan
+from coterie.lists.plan import InputKey, Plan
 
 LANES_PER_SLOT_MAX: Final = 128
 WAITING_LANES_PER_SLOT: Final = 8
@@ -37,6 +37,7 @@ WAITING_LANES_PER_SLOT: Final = 8
 PAUSE_S_MAX: Final = 3600.0
 ERRORS_KEPT_MAX: Final = 10
 _NO_RETRIES: Final = MappingProxyType[int, Retry]({})
+_NO_INPUTS: Final = MappingProxyType[int, InputKey]({})
 _FORGOTTEN: Final = Failure("", -1)
 """A failure that only an earlier dispatcher has seen."""
 
@@ -44,7 +45,8 @@ _FORGOTTEN: Final = Failure("", -1)
 class Ledger:
     """Pilots are identified by their claims. `is_finished` has a 1 for each item that already has its result.
 
-    With a host rate, `hosts` must have all items. `budget` is how many of the others may still start.
+    With a host rate, `hosts` must have all items. `budget` is how many of the others may still start. `inputs` has
+    the input of the items from each position on. One item at a time runs in the order of the list, wherever those are.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class Ledger:
         starts_at: float = -inf,
         hosts: Hosts | None = None,
         budget: float = inf,
+        inputs: Mapping[int, InputKey] = _NO_INPUTS,
     ) -> None:
         self._plan = plan
         self._hosts = hosts
@@ -65,7 +68,7 @@ class Ledger:
         self._unfinished_count = is_finished.count(0)
         is_fresh = bytearray(len(is_finished))
         is_fresh[:: self._group_size] = is_finished[:: self._group_size].translate(b"\1\0" + bytes(254))
-        self._backlog = Backlog(is_fresh, plan.pack_starts, hosts, budget)
+        self._backlog = Backlog(is_fresh, _NO_INPUTS if plan.jobs == 1 or hosts is not None else inputs, hosts, budget)
         self._pilots: dict[str, PilotState] = {}
         self._expected: Mapping[str, int] = {}
         self._lease_count = 0
@@ -163,6 +166,18 @@ class Ledger:
                 continue
             kept = () if self._plan.is_grouped else filter(None, map(self._withdraw, lease.tries))
             self._hold(pilot, replace(lease, step=Step.SEPARATE), kept, now)
+
+    def hold(self, machine: str, inputs: Iterable[InputKey]) -> None:
+        """Record the inputs that a machine has."""
+        self._backlog.placement.hold(machine, inputs)
+
+    def reserve_input(self, claim: str) -> InputKey | None:
+        """Return an input that a pilot should fetch while its items run, so that each lane has its next one.
+
+        The last ones are not reserved, because another lane could become free first, and would fetch them again.
+        """
+        pilot = self._pilots[claim]
+        return self._backlog.placement.reserve(pilot.machine, len(pilot.held), self._lease_count)
 
     def _withdraw(self, attempt: Try) -> Work | None:
         if not 0 <= attempt.position < self.total or not 1 <= attempt.number <= self._plan.retries + 1:
@@ -286,6 +301,8 @@ class Ledger:
         taken: list[Work] = []
         while len(taken) < count and (work := self._backlog.take(pilot.machine, usable)) is not None:
             taken.append(work)
+            if self._backlog.placement.ends_span(work.position):  # whichever lane is free takes what is given back
+                break
         return taken
 
     def _size_lease(self, pilot: PilotState) -> int:

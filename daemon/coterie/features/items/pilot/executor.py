@@ -1,9 +1,11 @@
 """The interface between a pilot and whatever runs its items."""
 
+from collections.abc import Sequence
 from typing import Protocol
 
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.lists.executor_frames import Separation
+from coterie.lists.plan import InputKey
 
 
 class CannotStartItems(Exception):
@@ -21,7 +23,20 @@ class TryStrayed(Exception):
         self.separation = separation
 
 
+class Inputs(Protocol):
+    """The methods raise BadMessage, CannotStartItems or UserError."""
+
+    async def list_held(self) -> Sequence[InputKey]:
+        """Return the inputs of the list that this machine has."""
+        ...
+
+    async def fetch(self, key: InputKey) -> None: ...
+
+
 class Executor(Protocol):
+    @property
+    def inputs(self) -> Inputs: ...
+
     async def set_up(self) -> bool:
         """Return whether it can have only one lane. Raise CannotStartItems."""
         ...

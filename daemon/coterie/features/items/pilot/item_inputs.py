@@ -18,7 +18,7 @@ from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.formats.file_archive import CHUNK_BYTES
 from coterie.formats.input_index import INDEX_ARTIFACT, InputIndex
 from coterie.lists.executor_frames import ToExecutor
-from coterie.lists.plan import Item, Piece, name_pack
+from coterie.lists.plan import InputFile, InputKey, Item, Piece, name_pack
 from coterie.lists.records import encode_frame
 from coterie.node.ports.network import Unreachable
 from coterie.system.disk import mark_used
@@ -43,6 +43,27 @@ class ItemInputs:
         self._loading = trio.Lock()
         self._packs: dict[int, Path] = {}
 
+    async def list_held(self) -> list[InputKey]:
+        index = await self._load_index()
+        has = self._run_blobs.blobs.has
+
+        def select() -> list[InputKey]:
+            return [*(number for number, pack in enumerate(index.packs) if has(pack)), *filter(has, index.parts)]
+
+        return await trio.to_thread.run_sync(select)
+
+    async def fetch(self, key: InputKey) -> None:
+        if isinstance(key, int):
+            await self._fetch_pack(key)
+        else:
+            await self._require_parts([Cid(key)])
+            await self._fetch(Cid(key))
+
+    async def _require_parts(self, blobs: list[Cid]) -> None:
+        await self._load_index()
+        if not blobs or not self._parts.issuperset(blobs):
+            raise BadMessage("an item's file is not among the large inputs of its run")
+
     async def fetch_pieces(self, lines: list[bytes]) -> list[Piece]:
         """Return the pieces of the small inputs. A large one is fetched only when its try is about to start."""
         pieces = list(_iter_pieces(lines))
@@ -59,10 +80,8 @@ class ItemInputs:
 
         The executor never gets a blob's own descriptor, which it could reopen for writing through /proc.
         """
-        file = Item.decode(line).file
-        await self._load_index()
-        if file is None or not file.parts or not all(part.blob in self._parts for part in file.parts):
-            raise BadMessage("an item's file is not among the large inputs of its run")
+        file = Item.decode(line).file or InputFile(0, 0)
+        await self._require_parts([part.blob for part in file.parts])
         try:
             await trio.to_thread.run_sync(_resize, target, sum(part.size for part in file.parts))
             offset = 0

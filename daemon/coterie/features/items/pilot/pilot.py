@@ -28,6 +28,7 @@ from coterie.features.items.messages import (
     Welcome,
 )
 from coterie.features.items.pilot.executor import CannotStartItems, Executor, ExecutorKilled, TryStrayed
+from coterie.features.items.pilot.prefetcher import Prefetcher
 from coterie.features.items.pilot.reports import Progress, Reports
 from coterie.features.items.pilot.slots import LentSlots, Permit, SlotPool, Tenant
 from coterie.features.items.service import ItemsService
@@ -108,6 +109,7 @@ class Pilot:
         self._node = services.run_blobs.node
         self._assignment = assignment
         self._executor = executor
+        self._prefetcher = Prefetcher(executor.inputs)
         self._mask = mask
         self._is_serial = assignment.is_serial
         self._reports = Reports(get_list_version(assignment.run, assignment.dispatcher))
@@ -128,6 +130,7 @@ class Pilot:
         """Return why the pilot leaves. A UserError means that this machine may take a pilot again."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._stay_connected)
+            nursery.start_soon(self._prefetcher.run)
             try:
                 self._is_serial |= await self._executor.set_up()
             except CannotStartItems as error:
@@ -161,7 +164,9 @@ class Pilot:
 
     async def _talk(self, link: Link, dispatcher: ClaimRecord) -> None:
         """Return when the dispatcher is offline or has been replaced."""
-        hello = Hello(self._assignment.run.id, dispatcher.cid, self._assignment.claim, self._reports.list_leases())
+        inputs = await self._prefetcher.list_held()
+        job = self._assignment
+        hello = Hello(job.run.id, dispatcher.cid, job.claim, self._reports.list_leases(), inputs)
         self._reports.replay()
         self._reports.outbox.put(self._offer)
         for lane in self._lanes:
@@ -203,6 +208,8 @@ class Pilot:
         answer.progress = self._reports.begin(granted.lease, lines)
         answer.is_heard.set()
         answer.is_granted.set()
+        if lines and granted.next_input is not None:
+            self._prefetcher.expect(Item.decode(lines[0]).input_key, granted.next_input)
 
     # -- lanes --------------------------------------------------------------------------------------------------------
 

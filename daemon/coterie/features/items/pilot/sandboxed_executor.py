@@ -61,7 +61,7 @@ class SandboxedExecutor:
         self._control: _Connection | None = None
         self._lanes: dict[int, _Connection] = {}
         self._accepting = trio.Lock()
-        self._inputs = inputs
+        self.inputs = inputs
         self._topics: set[str] = set()
         self._has_exited = trio.Event()
         self._exit_reason = "the program that runs the items has closed its socket"
@@ -102,11 +102,11 @@ class SandboxedExecutor:
 
     async def run_lease(self, progress: Progress, reports: Reports, *, stops_at_failure: bool) -> None:
         try:
-            pieces = await self._inputs.fetch_pieces(progress.lines)
+            pieces = await self.inputs.fetch_pieces(progress.lines)
             lane = await self._open_lane(progress.lease.lane)
             request = {"type": ToExecutor.LEASE, "stops_at_failure": stops_at_failure, **_describe_lease(progress)}
             await lane.stream.send_all(encode_frame(request, b"".join(progress.lines)))
-            await self._inputs.send_pieces(lane.stream, pieces)
+            await self.inputs.send_pieces(lane.stream, pieces)
             await self._receive_results(lane, progress, reports)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             raise ExecutorKilled(await self._wait_for_exit()) from None
@@ -158,7 +158,7 @@ class SandboxedExecutor:
     async def _fill_input(self, lane: _Connection, progress: Progress, position: int) -> None:
         positions = [attempt.position for attempt in progress.lease.tries]
         with lane.stream.take_file() as descriptor:
-            await self._inputs.fill(progress.lines[positions.index(position)], descriptor)
+            await self.inputs.fill(progress.lines[positions.index(position)], descriptor)
         await lane.stream.send_all(encode_frame({"type": ToExecutor.FILLED}))
 
     def _record_end(self, progress: Progress, frame: dict[str, Any], data: bytes) -> None:

@@ -55,18 +55,16 @@ class InputPacker:
         self._open = ExitStack()
         self._pack: IO[bytes] | None = None
         self._size = 0
-        self.starts: list[int] = []
-        """The first item of each pack."""
 
     def pack_files(self, files: InputFiles, names: Iterable[str], in_tree: Collection[str]) -> Iterator[Item]:
         """Yield the items. Of the files that are `in_tree`, only the modes and the times travel."""
         with self._open:
-            for position, name in enumerate(names):
+            for name in names:
                 item = self._tree.to_item(name)
-                yield Item(item, self._send_file(position, item, files.locate(name), is_in_tree=name in in_tree))
+                yield Item(item, self._send_file(item, files.locate(name), is_in_tree=name in in_tree))
             self._end_pack()
 
-    def _send_file(self, position: int, item: str, path: str, *, is_in_tree: bool) -> InputFile:
+    def _send_file(self, item: str, path: str, *, is_in_tree: bool) -> InputFile:
         with open(path, "rb", buffering=0) as file:
             status = os.fstat(file.fileno())
             mode = stat.S_IMODE(status.st_mode)
@@ -75,7 +73,7 @@ class InputPacker:
             if status.st_size > self._blobs.small_bytes_max:
                 parts = self._store_file(item, file, Path(path), status)
                 return InputFile(mode, status.st_mtime_ns, (), parts, has_holes(status))
-            piece = self._add(position, item, read_range(file, 0, status.st_size))
+            piece = self._add(item, read_range(file, 0, status.st_size))
             _require_unchanged(item, status, os.fstat(file.fileno()))
             return InputFile(mode, status.st_mtime_ns, (piece,))
 
@@ -83,11 +81,11 @@ class InputPacker:
         """`selected` has the number and the name of each chunk that is to be sent."""
         with self._open, chunks.path.open("rb") as file:
             cids = FileCids(file.fileno())
-            for position, (number, item) in enumerate(selected):
+            for number, item in selected:
                 if chunks.measure(number) > self._blobs.small_bytes_max:
                     yield Item(item, InputFile(0, 0, (), self._store_large(file, chunks.list_ranges(number), cids)))
                 else:
-                    yield Item(item, InputFile(0, 0, (self._add(position, item, chunks.iter_content(file, number)),)))
+                    yield Item(item, InputFile(0, 0, (self._add(item, chunks.iter_content(file, number)),)))
             _require_unchanged(str(chunks.source), chunks.status, os.fstat(file.fileno()))
             if chunks.path == chunks.source:  # any other is a temporary copy of a stream
                 cids.save()
@@ -110,13 +108,12 @@ class InputPacker:
         self._blobs.parts += (part.blob for part in parts)
         return parts
 
-    def _add(self, position: int, name: str, content: Iterable[bytes]) -> Piece:
+    def _add(self, name: str, content: Iterable[bytes]) -> Piece:
         frame = self._compress(content)
         if self._size + len(frame) > self._bytes_max:
             self._end_pack()
         if self._pack is None:
             self._pack = self._open.enter_context(self._path.open("wb"))
-            self.starts.append(position)
         piece = Piece(len(self._blobs.packs), self._size, len(frame))
         self._size += self._pack.write(frame)
         if _draw(name, PACK_BYTES_USUAL) < len(frame):

@@ -1,12 +1,11 @@
 """Uploads the plan and the items of a list, and builds the jobs of its dispatcher and its pilots."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from zipfile import ZIP_DEFLATED, ZipFile
 
 from coterie.features.exec.invocation import STEP
 from coterie.features.exec.options import Options
-from coterie.features.exec.send.lists.inputs import InputPacker
 from coterie.features.exec.send.lists.subset import Subset
 from coterie.features.exec.send.uploads import Uploads
 from coterie.features.exec.send.workflow import CHECKOUT, JOB_MODULE, WorkflowBuilder
@@ -53,13 +52,22 @@ def build_plan(options: Options, total: int, fleet: Fleet) -> Plan:
     )
 
 
-def upload_list(uploads: Uploads, subset: Subset, items: Iterable[Item], packer: InputPacker | None) -> None:
-    """If there is a `packer`, it sends the files while `items` is iterated."""
+def upload_list(uploads: Uploads, subset: Subset, items: Iterable[Item]) -> None:
+    starts: list[int] = []
+
+    def note_starts() -> Iterator[Item]:
+        last_key = None
+        for position, item in enumerate(subset.complete(items)):
+            if item.input_key not in (None, last_key):
+                last_key = item.input_key
+                starts.append(position)
+            yield item
+
     path = uploads.scratch / "list.zip"
     with ZipFile(path, "w", ZIP_DEFLATED, compresslevel=1) as archive:
-        write_items(archive, subset.complete(items))
+        write_items(archive, note_starts())
         write_known_keys(archive, subset.known_keys)
-        write_plan(archive, replace(subset.plan, pack_starts=tuple(packer.starts)) if packer else subset.plan)
+        write_plan(archive, replace(subset.plan, pack_starts=tuple(starts)))
         if subset.recipe is not None:
             subset.recipe.write(archive)
     uploads.attach(path, artifact=name_list(STEP), member=SCHEDULED_ARCHIVE)
