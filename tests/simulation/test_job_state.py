@@ -252,7 +252,6 @@ def test_a_published_cache_outlives_its_attempt_and_its_machine(simulate, monkey
         await team.finish(run)
         assert len(restored) == 1
 
-    monkeypatch.setattr("coterie.node.peer.artifact_store.mark_used", lambda path: None)
     monkeypatch.setattr(FakeRunner, "run", run_with_cache)
     simulate(scene, 3)
 

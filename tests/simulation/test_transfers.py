@@ -149,7 +149,6 @@ def passes_files(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(FakeRunner, "run", run_with_files)
     monkeypatch.setattr(MemoryFiles, "get_path", lambda self, cid: None)
-    monkeypatch.setattr("coterie.node.peer.artifact_store.mark_used", lambda path: None)
 
 
 def simulate_pipeline(
@@ -296,7 +295,6 @@ def simulate_later_runs(
 
     monkeypatch.setattr(FakeRunner, "run", run_with_file)
     monkeypatch.setattr(MemoryFiles, "get_path", lambda self, cid: None)
-    monkeypatch.setattr("coterie.node.peer.artifact_store.mark_used", lambda path: None)
     select = BlobReplication._select_result_blobs
 
     def select_on_founder(self, event, op, *arguments, **options):

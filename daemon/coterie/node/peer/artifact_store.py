@@ -8,7 +8,6 @@ from typing import Final
 import trio
 
 from coterie.node.ports.blobs import Blobs
-from coterie.system.disk import mark_used
 from coterie.system.rate_limiter import RateLimiter
 from coterie_protocols.clock.job_files import is_same_cache
 from coterie_protocols.clock.ops import ARTIFACTS_MAX, CACHES_MAX, Artifact, Cache
@@ -156,5 +155,5 @@ class BlobArtifactStore:
                 self._unavailable.add(blob)
                 raise
         path = await self._blobs.materialize(blob)
-        mark_used(path)
+        self._blobs.touch(blob)
         return path
