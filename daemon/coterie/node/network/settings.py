@@ -92,7 +92,7 @@ class NetworkSettings:
 
     request_bytes_max: int = 4 * 1024
     chunk_bytes_max: int = 64 * 1024
-    fetches_per_peer_max: int = 8
+    fetches_per_peer_max: int = 16
     transfer_bytes_per_s_max: int | None = None
     """The combined rate limit of all fetches, in each direction."""
     fetch_idle_timeout_s: float = 10.0

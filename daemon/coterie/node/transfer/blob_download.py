@@ -13,6 +13,7 @@ import trio
 
 from coterie.node.ports.blobs import SourceChunks, StoredChunk
 from coterie.node.ports.network import Network, Unreachable
+from coterie.node.transfer.download_slots import DownloadSlots
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.chunk_list import CHUNK_LIST_BYTES_MAX, Chunk, decode_chunk_list_untrusted
@@ -61,7 +62,7 @@ class BlobDownload:
 
     With `source_chunks`, only the parts of a source tree that no stored tree has are downloaded. The sender then does
     not hash the blob as well, so the caller must make it do so if the result is wrong. `on_speed` receives
-    measurements in bytes per second.
+    measurements in bytes per second. `slots` is shared with the other downloads.
     """
 
     def __init__(
@@ -71,8 +72,10 @@ class BlobDownload:
         position: int = 0,
         source_chunks: SourceChunks | None = None,
         on_speed: Callable[[PeerId, float], None] = lambda peer, speed: None,
+        slots: DownloadSlots | None = None,
     ) -> None:
         self._network = network
+        self._slots = DownloadSlots() if slots is None else slots
         self._source_chunks = source_chunks
         self._plans: dict[PeerId, Sequence[_Segment]] = {}
         """The segments according to each peer that was asked. They are empty if the peer sent no chunk list."""
@@ -85,6 +88,8 @@ class BlobDownload:
         self._read_scope = trio.CancelScope()
         self.peer: PeerId | None = None
         """The peer that is being asked."""
+        self.queued_for: PeerId | None = None
+        """The peer that will be asked once it has a free slot."""
         self.cid = cid
         self.position = position
         self.chunk_list = b""
@@ -121,6 +126,7 @@ class BlobDownload:
             peer, retries = queue.popleft()
             if retries:
                 await trio.sleep(RESUME_DELAYS_S[retries - 1])
+            await self._wait_for_slot(peer)
             received_bytes, self._next_peer = self._received_bytes, None
             self.peer, self._sample_start = peer, (trio.current_time(), received_bytes, self.position)
             try:
@@ -141,7 +147,15 @@ class BlobDownload:
             else:
                 self.senders.add(peer)
                 return
+            finally:
+                self._slots.release(peer)
         raise failure
+
+    async def _wait_for_slot(self, peer: PeerId) -> None:
+        self.peer = None  # a download that waits must not look like a frozen one
+        self.queued_for = peer
+        await self._slots.acquire(peer)
+        self.queued_for = None
 
     async def _read_unless_redirected(self, chunks: AsyncIterator[bytes]) -> bytes | None:
         while self._next_peer is None:

@@ -12,6 +12,7 @@ from coterie.node.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.node.ports.network import Network, Unreachable
 from coterie.node.transfer.blob_download import ActiveFetch, BlobDownload
 from coterie.node.transfer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
+from coterie.node.transfer.download_slots import DownloadSlots
 from coterie.node.transfer.faster_holder import seek_faster_holder
 from coterie.node.transfer.inline_plans import expand_plan_untrusted
 from coterie.node.transfer.link_speeds import NEARER_PEERS_MAX, NEGLIGIBLE_TRANSFER_S, LinkSpeeds
@@ -83,6 +84,7 @@ class BlobFetcher:
         self._queued: dict[Cid, _Prefetch] = {}
         """The unfinished background fetches, except for backups."""
         self._speeds = LinkSpeeds(network.get_rtt_s)
+        self._slots = DownloadSlots()
         self._announced_plans = BoundedCache[Cid, bytes](ANNOUNCED_PLANS_MAX)
         self._stall_timeouts: dict[trio.CancelScope, Cid] = {}
         """The blob for which each `require` is waiting."""
@@ -333,7 +335,7 @@ class BlobFetcher:
         makes it verify its copy and delete a damaged one.
         """
         offset = self._blobs.get_partial_size(cid)
-        download = BlobDownload(self._network, cid, offset, self._source_chunks, self._speeds.record)
+        download = BlobDownload(self._network, cid, offset, self._source_chunks, self._speeds.record, self._slots)
         fetch = self._fetching[cid]
         fetch.download = download
         if nearby := await self._select_nearby(download, size_bytes):
@@ -355,7 +357,7 @@ class BlobFetcher:
                 await self._request_verification(cid, peer)  # it has just sent the whole blob
                 continue
             try:
-                await self._receive(BlobDownload(self._network, cid), (peer,), member)
+                await self._receive(BlobDownload(self._network, cid, slots=self._slots), (peer,), member)
             except (Unreachable, BadMessage) as error:
                 log.debug("blob not fetched", blob=cid, peer=peer, reason=str(error))
             else:
@@ -402,9 +404,17 @@ class BlobFetcher:
             yield chunk
 
     def _reset_stall_timeouts(self, cid: Cid) -> None:
+        """Record the progress of a blob, which is also progress for the downloads that are queued behind it."""
         for stall_timeout, awaited in self._stall_timeouts.items():
-            if awaited == cid:
+            if awaited == cid or self._is_queued_behind(awaited, cid):
                 stall_timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
+
+    def _is_queued_behind(self, cid: Cid, other: Cid) -> bool:
+        download = self._get_download(cid)
+        if download is None or download.queued_for is None:
+            return False
+        other_download = self._get_download(other)
+        return other_download is not None and other_download.peer == download.queued_for
 
 
 async def _yield_once(content: bytes) -> AsyncGenerator[bytes]:

@@ -23,6 +23,7 @@ from coterie.node.transfer.blob_fetcher import (
     BlobFetcher,
 )
 from coterie.node.transfer.disk_quotas import DiskQuotas, QuotaExceeded
+from coterie.node.transfer.download_slots import DOWNLOADS_PER_PEER_MAX
 from coterie.system.disk import DiskFailed
 from coterie_protocols.encoding import Cid, blob_cid_from_digest
 from coterie_protocols.errors import TryLater
@@ -409,3 +410,36 @@ async def test_an_evicted_blob_has_expired_only_if_no_other_member_may_have_it(
     assert not await harness.copies.has_expired(CID, (FIRST,))
     holders.add(THIRD)
     assert not await harness.copies.has_expired(CID, (SECOND,))
+
+
+async def test_downloads_beyond_the_senders_limit_wait_without_stalling(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
+    """A machine with many slots requests many inputs together, and their sender rejects those beyond its limit."""
+    blobs = {compute_cid(data): data for data in (b"input %d" % number for number in range(30))}
+    harness.stores.held = {FIRST: dict(blobs)}
+    harness.stores.pause_s = STALL_TIMEOUT_S * 0.9
+    harness.network.connected_peers = {FIRST}
+    async with trio.open_nursery() as nursery:
+        for cid in blobs:
+            nursery.start_soon(harness.copies.require, (cid,), (FIRST,))
+    assert all(map(harness.files.has, blobs))
+    assert harness.stores.concurrent_max == DOWNLOADS_PER_PEER_MAX
+
+
+async def test_busy_sender_delays_no_other_and_cancelled_downloads_free_its_slots(
+    harness: Harness, autojump_clock: MockClock
+) -> None:
+    blobs = {compute_cid(data): data for data in (b"input %d" % number for number in range(10))}
+    harness.stores.held = {FIRST: dict(blobs), SECOND: {CID: DATA}}
+    harness.stores.pause_s = 100.0
+    async with trio.open_nursery() as nursery:
+        for cid in blobs:
+            nursery.start_soon(harness.copies.require, (cid,), (FIRST,))
+        await wait_all_tasks_blocked()
+        harness.stores.pause_s = 0.0
+        with trio.fail_after(1):
+            await harness.copies.require((CID,), (SECOND,))
+        nursery.cancel_scope.cancel()
+    with trio.fail_after(1):
+        await harness.copies.require(tuple(blobs), (FIRST,))
