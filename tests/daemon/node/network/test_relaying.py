@@ -24,6 +24,7 @@ from contracts.relay_helpers import (
 from coterie.node.network.addresses import Multiaddr
 from coterie.node.network.connections.links import Route
 from coterie.node.network.connections.table import ConnectionTable
+from coterie.node.network.messaging.fetches import FETCH_PROTOCOL
 from coterie.node.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
 from coterie.node.network.reachability import monitor, observed
 from coterie.node.network.reachability.autonat import AutoNat
@@ -365,3 +366,38 @@ async def test_byte_stream_outlives_the_replacement_of_its_relayed_connection(
         path = next(path for path in other.libp2p.report().connections.paths if path.peer == hidden.peer)
         assert path.route == "direct"
         assert path.sent_bytes > relayed.coterie_transport.sent_bytes > 0
+
+
+@pytest.mark.parametrize("is_older_server", [False, True])
+async def test_replaced_connection_stays_open_only_until_its_fetch_ends(
+    is_older_server: bool, may_upgrade: trio.Event, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "GRACE_S", 0.0)
+    may_finish = trio.Event()
+
+    async def respond(_: bytes) -> AsyncGenerator[bytes]:
+        yield b"start"
+        await may_finish.wait()
+        yield b"end"
+
+    async with (
+        open_libp2p_node(1) as relay,
+        open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden,
+        open_libp2p_node(3) as other,
+    ):
+        if is_older_server:
+            del hidden.libp2p.components.host.multiselect.handlers[FETCH_PROTOCOL]
+        hidden.responder = respond
+        await reserve(hidden, relay)
+        await connect_to(other, hidden)
+        links = other.libp2p.components.connections.get_session(hidden.peer).links
+        (relayed,) = links
+        (accepted,) = hidden.libp2p.components.connections.get_session(other.peer).links
+        async with other.network.fetch(hidden.peer, b"x") as chunks:
+            assert await anext(chunks) == b"start"
+            hidden.network.keep_connected(other.peer, other.network.addresses())
+            may_upgrade.set()
+            await poll_until(lambda: relayed.draining and accepted.draining)
+            may_finish.set()
+            assert [chunk async for chunk in chunks] == [b"end"]
+        await poll_until(lambda: relayed not in links)
