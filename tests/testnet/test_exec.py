@@ -160,6 +160,26 @@ def test_a_large_source_file_is_stored_once_and_keeps_its_mode_and_time(cluster,
         assert sum(content in path.read_bytes() for path in large) <= 1
 
 
+def test_a_detached_list_with_large_files_ends_without_its_submitter(tmp_path) -> None:
+    cluster = ThreeDaemonCluster(tmp_path, slots=1, isolation="host", lease_s=10)
+    try:
+        user = User(cluster.founder, tmp_path / "ann")
+        user.write("model", "m" * (SMALL_FILE_BYTES_MAX + 1))
+        user.write("in/a", "a")
+        for name in "bc":
+            user.write(f"in/{name}", name * (SMALL_FILE_BYTES_MAX + 1))
+        gate = tmp_path / "gate"
+        script = f'until [ -e {gate} ]; do sleep 0.1; done; cat "$1" model | tr -s bcm'
+        _, stderr = user.run("--detach", "--on", "two", "--each-file", "in", "--", "sh", "-c", script, "sh")
+        assert "may go offline" in stderr
+        run = cluster.founder.client.runs(1)["runs"][0]["run"]
+        cluster.founder.kill()
+        gate.touch()
+        assert User(cluster.daemons[2], tmp_path / "bob").read(run, "--follow")[0] == b"ambmcm"
+    finally:
+        cluster.kill()
+
+
 def test_a_schedule_has_its_items(user) -> None:
     user.write("in/a", "x")
     user.run("--cron", "0 3 1 1 *", "--name", "listed", "--each-file", "in/*", "--output", "out", "cp", "{}", "out/")

@@ -1,6 +1,7 @@
 """Temporary machines on real daemons. `simulation/test_temporary_members.py` covers their removal."""
 
 import json
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -192,6 +193,16 @@ def test_it_runs_commands_lists_and_maps(past: Past) -> None:
     env = make_isolated_env(user.home)
     ended = subprocess.run(command, cwd=user.tree, env=env, capture_output=True, text=True, check=False)
     assert ended.stdout == "[0, 1, 4, 9] 14\n", ended.stderr
+
+
+def test_it_gets_an_input_that_an_earlier_run_has_named(past: Past, tmp_path) -> None:
+    user = User(past.founder, tmp_path / "bob")
+    (user.tree / "data").write_bytes(os.urandom(2**21))
+    run = user.detach("--on", "founder", "--output", "out", "cp", "data", "out/")
+    past.founder.wait_until_finished(run)
+    archive = b"".join(past.founder.client.artifact(run, "command.files"))
+    (user.tree / "data").write_bytes(archive)
+    assert user.run("--on", "spot", "--each-file", "data", "--", "wc", "-c")[0] == b"%d data\n" % len(archive)
 
 
 def test_a_job_that_turns_out_to_need_more_is_left_to_other_machines(past: Past) -> None:
