@@ -29,18 +29,11 @@ from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.reports import Reports
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor, _Connection
 from coterie.formats.file_archive import FileEntry
+from coterie.formats.parts import Part
 from coterie.lists.executor_frames import FromExecutor
 from coterie.lists.fields import parse_json_untrusted
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, VERSION, Item, Plan, write_items, write_plan
-from coterie.lists.records import (
-    LargeFile,
-    Part,
-    Record,
-    Row,
-    decode_row_untrusted,
-    encode_frame,
-    iter_records_untrusted,
-)
+from coterie.lists.records import LargeFile, Record, Row, decode_row_untrusted, encode_frame, iter_records_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
 

@@ -42,9 +42,10 @@ from coterie.features.state.retention import StateRetention
 from coterie.features.state.saved_parts import KeptParts
 from coterie.features.state.saves import Slot, hash_json
 from coterie.features.state.store import StateStore
+from coterie.formats.parts import Part
 from coterie.lists.opened import decode_names, encode_name
 from coterie.lists.plan import InputFile, Item, Piece, Plan, name_list, write_items, write_plan
-from coterie.lists.records import Part, Record, Row, decode_record_untrusted, iter_frames_untrusted
+from coterie.lists.records import Record, Row, decode_record_untrusted, iter_frames_untrusted
 from coterie.node.store.blobs import BlobStore
 from coterie_protocols.clock.job_files import Artifact
 from coterie_protocols.clock.ops import TaskSpec

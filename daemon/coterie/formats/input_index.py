@@ -21,13 +21,6 @@ INDEX_BYTES_MAX: Final = 128 * 1024**2
 _MEMBER: Final = "index.json"
 
 
-class FilePart(NamedTuple):
-    """A blob with a large file's content, or with a part of it if the file exceeds the limit of a blob."""
-
-    blob: Cid
-    size: int
-
-
 class InputIndex(NamedTuple):
     packs: Sequence[Cid] = ()
     """The packs of the items' small files, by their numbers."""

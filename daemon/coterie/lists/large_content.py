@@ -4,7 +4,7 @@ import io
 from collections.abc import Generator, Sequence
 from typing import Any
 
-from coterie.lists.records import Part
+from coterie.formats.parts import Part
 
 
 class LargeContent(io.BufferedReader):

@@ -10,7 +10,7 @@ from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple
 from zipfile import ZipFile, ZipInfo
 
-from coterie.formats.input_index import FilePart
+from coterie.formats.parts import PART_TYPES, Part
 from coterie.lists.fields import decode_fields_untrusted, parse_json_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.names import DISPATCH_SUFFIX
@@ -35,7 +35,6 @@ InputKey = int | str
 """The number of a pack, or the first blob of a large file."""
 _ITEM_TYPES: Final = {"text": str, "shift": int, "key": str}
 _FILE_TYPES: Final = {"mode": int, "mtime_ns": int, "pieces": list, "parts": list, "is_sparse": bool}
-_PART_TYPES: Final = {"blob": str, "size": int}
 _PIECE_TYPES: Final = {"pack": int, "offset": int, "size": int}
 _KEY: Final = re.compile("([0-9a-f]{2})*")
 
@@ -117,7 +116,7 @@ class InputFile(NamedTuple):
     mtime_ns: int
     pieces: tuple[Piece, ...] | None = None
     """None if the source tree has the content."""
-    parts: tuple[FilePart, ...] = ()
+    parts: tuple[Part, ...] = ()
     is_sparse: bool = False
 
     def to_json(self) -> dict[str, object]:
@@ -132,7 +131,7 @@ class InputFile(NamedTuple):
     @classmethod
     def from_json(cls, value: object) -> "InputFile":
         file = decode_fields_untrusted(value, cls, _FILE_TYPES)
-        parts = tuple(decode_fields_untrusted(each, FilePart, _PART_TYPES) for each in file.parts)
+        parts = tuple(decode_fields_untrusted(each, Part, PART_TYPES) for each in file.parts)
         if file.pieces is None:
             return file._replace(parts=parts)
         pieces = tuple(decode_fields_untrusted(each, Piece, _PIECE_TYPES) for each in file.pieces)

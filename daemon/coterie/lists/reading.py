@@ -8,11 +8,12 @@ from typing import IO, Any, Final, NamedTuple, Protocol
 from zipfile import ZipFile
 
 from coterie.formats.file_archive import FileEntry, iter_entries
+from coterie.formats.parts import Part
 from coterie.lists.large_content import LargeContent
 from coterie.lists.opened import decode_names
 from coterie.lists.order import ResultOrder
 from coterie.lists.plan import VERSION
-from coterie.lists.records import Part, Record, decode_record_untrusted, iter_frames_untrusted
+from coterie.lists.records import Record, decode_record_untrusted, iter_frames_untrusted
 from coterie_protocols.errors import UserError
 from coterie_protocols.results import HOLD_S_MAX
 

@@ -13,9 +13,9 @@ from dataclasses import asdict
 from typing import Any, Final, NamedTuple, get_origin
 
 from coterie.formats.file_archive import FileEntry
+from coterie.formats.parts import PART_TYPES, Part
 from coterie.lists.fields import decode_fields_untrusted, parse_json_untrusted
 from coterie_protocols.errors import BadMessage
-from coterie_protocols.names import Cid
 
 STDOUT_MEMBER: Final = "stdout/data"
 """In an archive, the standard output of the items that have succeeded, in the order of the list."""
@@ -27,13 +27,6 @@ ITEM_BYTES_MAX: Final = 64 * 1024
 NAME_BYTES_MAX: Final = 16 * 1024
 """A zip file allows 64 KiB for a name, and escaping can triple it."""
 RESULT_ID_PATTERN: Final = "[0-9a-f]{0,32}"
-
-
-class Part(NamedTuple):
-    """A blob with a whole file, or with a part of one that exceeds the limit of a blob."""
-
-    blob: Cid
-    size: int
 
 
 class LargeFile(NamedTuple):
@@ -184,7 +177,6 @@ _ROW_TYPES: Final[dict[str, type]] = {
 }
 _POSITIONAL_FIELDS: Final = 25
 _ENTRY_TYPES: Final = {"name": str, "mode": int, "mtime_ns": int, "size": int}
-_PART_TYPES: Final = {"blob": str, "size": int}
 
 
 class Record(NamedTuple):
@@ -256,7 +248,7 @@ def decode_row_untrusted(value: Any) -> Row:
 def _decode_parts(values: object) -> tuple[Part, ...]:
     if not isinstance(values, list | tuple):
         raise BadMessage("a file lacks its parts")
-    return tuple(decode_fields_untrusted(part, Part, _PART_TYPES) for part in values)
+    return tuple(decode_fields_untrusted(part, Part, PART_TYPES) for part in values)
 
 
 def _decode_large_content(row: Row) -> Row:

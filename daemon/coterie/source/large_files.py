@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from coterie.formats.input_index import FilePart
+from coterie.formats.parts import Part
 from coterie.source.extraction import LARGE_FILES_ENTRY, check_name, read_source_file
 from coterie_protocols.errors import BadMessage
 
@@ -17,7 +17,7 @@ LIST_BYTES_MAX: Final = 64 * 1024**2
 
 class LargeFile(NamedTuple):
     name: str
-    parts: tuple[FilePart, ...]
+    parts: tuple[Part, ...]
     is_sparse: bool
 
 
@@ -34,7 +34,7 @@ def read_large_files(tar: Path) -> list[LargeFile]:
     try:
         for file in json.loads(data or b"[]"):
             check_name(file["name"])
-            parts = (FilePart(blob_cid_from_text_untrusted(part["blob"]), int(part["size"])) for part in file["parts"])
+            parts = (Part(blob_cid_from_text_untrusted(part["blob"]), int(part["size"])) for part in file["parts"])
             files.append(LargeFile(file["name"], tuple(parts), bool(file["is_sparse"])))
     except (KeyError, TypeError, ValueError, AttributeError, OverflowError, RecursionError):
         raise BadMessage("source tree: the list of its large files is malformed") from None

@@ -1,4 +1,4 @@
-"""The ancillary data in which a message on a Unix socket carries one file descriptor."""
+"""The ancillary data in which a message on a Unix socket carries a file descriptor."""
 
 import socket
 import struct
@@ -7,7 +7,7 @@ from typing import Final
 
 _DESCRIPTOR: Final = struct.Struct("i")
 CONTROL_BYTES: Final = socket.CMSG_LEN(_DESCRIPTOR.size)
-"""The size to receive. The kernel closes any further descriptors."""
+"""The size to receive. One read returns those of at most one message, and the kernel closes all but the first."""
 
 
 def encode_descriptor(descriptor: int) -> list[tuple[int, int, bytes]]:

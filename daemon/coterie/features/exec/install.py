@@ -162,7 +162,7 @@ def install(host: FeatureHost) -> None:
             "use a volume, or increase blob_bytes_max on every machine",
         )
         async with open_body(request) as chunks:
-            return BlobView(*await store_upload(chunks, host.blobs, host.settings.data_dir, bytes_max, too_large))
+            return BlobView(*await store_upload(chunks, host.blobs, bytes_max, too_large))
 
     @routes.post("/v1/exec/inputs/missing", tags=["exec"])
     async def find_missing_exec_inputs(body: MissingInputsBody) -> MissingInputsView:

@@ -18,7 +18,6 @@ def install(host: FeatureHost) -> None:
         host.blobs,
         provider.problems,
         provider.try_image,
-        host.settings.data_dir,
         host.settings.blob_bytes_max,
     )
     add_image_routes(host.extensions.routes, service)

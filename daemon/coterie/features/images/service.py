@@ -3,7 +3,6 @@
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Final, Literal
 
 from coterie.cluster.diagnosis.images import explain_missing_image
@@ -69,7 +68,6 @@ class ImageService:
     blobs: Blobs
     problems: Mapping[str, str]
     try_image: Callable[[str, Variant], Awaitable[str]]
-    data_dir: Path
     blob_bytes_max: int
 
     def _read_record(self) -> ImageRecord:
@@ -121,7 +119,7 @@ class ImageService:
             f"a layer exceeds {format_binary_size(self.blob_bytes_max)}",
             "split it into several layers, or increase blob_bytes_max on every machine",
         )
-        return await store_upload(chunks, self.blobs, self.data_dir, self.blob_bytes_max, too_large)
+        return await store_upload(chunks, self.blobs, self.blob_bytes_max, too_large)
 
     async def set(self, label: str, architecture: str, digest: str, source: str, manifest: Manifest) -> ImagesView:
         """Replace the label's image for one architecture. Raise UserError if jobs cannot start in it."""

@@ -25,10 +25,11 @@ from coterie.formats.file_archive import (
     open_scanned,
 )
 from coterie.formats.input_index import SMALL_FILE_BYTES_MAX
+from coterie.formats.parts import Part
 from coterie.formats.result_guard import ResultGuard
 from coterie.lists.executor.connection import Connection
 from coterie.lists.executor_frames import INLINE_BYTES_MAX, INLINE_FILES_MAX, FromExecutor
-from coterie.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, LargeFile, Part, Record, Row
+from coterie.lists.records import FAILED_STDOUT_MEMBER, STDOUT_MEMBER, LargeFile, Record, Row
 
 PROBLEMS_SHOWN_MAX: Final = 3
 

@@ -98,11 +98,15 @@ class Blobs(Protocol):
         ...
 
     def put_file(self, path: Path) -> Cid:
-        """Store a file durably, using constant memory, and return its CID. `path` can be `/proc/self/fd/N`."""
+        """Store a file durably, using constant memory, and return its CID."""
         ...
 
     def put_range(self, content: FileRange) -> Cid:
         """Like `put_file`, for a part of an open file."""
+        ...
+
+    async def add(self, chunks: AsyncIterator[bytes]) -> Cid:
+        """Store a stream durably, and return its CID. Raise BadMessage if it exceeds the size limit."""
         ...
 
     async def adopt(self, path: Path) -> Cid:

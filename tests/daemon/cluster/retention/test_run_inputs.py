@@ -12,7 +12,8 @@ from coterie.cluster.retention.eviction import DAY_MS, select_by_size_and_age
 from coterie.cluster.retention.freed_runs import free_run
 from coterie.features.items.pilot.executor import CannotStartItems
 from coterie.features.items.pilot.item_inputs import ItemInputs
-from coterie.formats.input_index import INDEX_ARTIFACT, FilePart, InputIndex
+from coterie.formats.input_index import INDEX_ARTIFACT, InputIndex
+from coterie.formats.parts import Part
 from coterie.lists.plan import InputFile, Item
 from coterie.node.ports.blobs import StoredBlob
 from coterie_protocols.clock.ops import RunId
@@ -94,7 +95,7 @@ async def test_a_copy_of_an_input_starts_its_grace_period(holder: Holder) -> Non
     assert holder.blobs.get_path(blob).stat().st_mtime > 1
 
 
-async def fill(holder: Holder, run: RunId, parts: list[FilePart], target: Path, *, is_sparse: bool = False) -> None:
+async def fill(holder: Holder, run: RunId, parts: list[Part], target: Path, *, is_sparse: bool = False) -> None:
     inputs = ItemInputs(holder.run_blobs, holder.member.peer.node.runs.get(run), None)
     with target.open("r+b") as file:
         await inputs.fill(Item("a", InputFile(0o644, 1, (), tuple(parts), is_sparse)).encode(), file.fileno())
@@ -105,7 +106,7 @@ async def test_a_pilot_writes_the_parts_of_an_input(holder: Holder, tmp_path: Pa
     contents = [b"start" + bytes(2**20) + b"x", bytes(2**20)]
     (tmp_path / "input").touch()
     async with holder.member.start():
-        parts = [FilePart(holder.blobs.put(content), len(content)) for content in contents]
+        parts = [Part(holder.blobs.put(content), len(content)) for content in contents]
         run = await submit(holder, InputIndex(parts=[part.blob for part in parts]))
         await fill(holder, run, parts, tmp_path / "input", is_sparse=is_sparse)
     assert (tmp_path / "input").read_bytes() == b"".join(contents)
@@ -118,9 +119,9 @@ async def test_a_pilot_writes_only_the_inputs_of_its_run_and_only_into_empty_fil
         item, private = holder.blobs.put(b"item"), holder.blobs.put(b"private")
         run = await submit(holder, InputIndex(parts=[item]))
         for part, content, problem in (
-            (FilePart(private, 7), b"", "not among the large inputs"),
-            (FilePart(item, 5), b"", "wrong size"),
-            (FilePart(item, 4), b"old", "needs an empty file"),
+            (Part(private, 7), b"", "not among the large inputs"),
+            (Part(item, 5), b"", "wrong size"),
+            (Part(item, 4), b"old", "needs an empty file"),
         ):
             target.write_bytes(content)
             with pytest.raises(BadMessage, match=problem):
@@ -134,7 +135,7 @@ async def test_a_pilot_gives_up_if_the_submitter_has_lost_an_input(holder: Holde
         run = await submit(holder, InputIndex(parts=[item]))
         holder.blobs.get_path(item).write_bytes(b"flip")
         with pytest.raises(CannotStartItems, match="no longer stored"):
-            await fill(holder, run, [FilePart(item, 4)], tmp_path / "input")
+            await fill(holder, run, [Part(item, 4)], tmp_path / "input")
 
 
 async def test_a_pilot_reports_and_prefetches_only_the_inputs_of_its_run(holder: Holder) -> None:

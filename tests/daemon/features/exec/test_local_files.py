@@ -16,8 +16,8 @@ from coterie.features.exec.local.delivery_log import read_deliveries
 from coterie.features.exec.local.records import Destination, locate_record, write_record
 from coterie.features.exec.receive.local_files import NOTES_KEPT_MAX, LocalFiles
 from coterie.formats.file_archive import FileEntry
+from coterie.formats.parts import Part
 from coterie.lists.large_content import LargeContent
-from coterie.lists.records import Part
 from coterie.source.file_cids import FileCids
 
 TIME_NS = 981_158_400_000_000_000

@@ -40,7 +40,7 @@ def get_service(member: Member) -> ImageService:
             raise UserError("jobs cannot start in the image")
         return "" if architecture == "x64" else "it has another architecture"
 
-    return ImageService(member.harness.service.peer.node, member.harness.blobs, {}, try_image, Path("/nonexistent"), 0)
+    return ImageService(member.harness.service.peer.node, member.harness.blobs, {}, try_image, 0)
 
 
 async def set_image(

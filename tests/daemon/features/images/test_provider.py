@@ -33,7 +33,7 @@ async def test_only_a_working_image_is_set_and_only_a_used_one_is_kept(tmp_path:
     async with Team(tmp_path).start(ADMIN) as admin, trio.open_nursery() as nursery:
         node, blobs = admin.harness.service.peer.node, admin.harness.blobs
         provider = ImageProvider(node, blobs, AsyncMock(), jobs)
-        service = ImageService(node, blobs, provider.problems, provider.try_image, tmp_path, 0)
+        service = ImageService(node, blobs, provider.problems, provider.try_image, 0)
         nursery.start_soon(provider.run)
 
         async def set_image(layer: bytes) -> None:

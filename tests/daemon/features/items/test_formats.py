@@ -11,8 +11,9 @@ from coterie.features.exec.invocation import Invocation
 from coterie.features.items.dispatcher.item_list import ItemList, open_item_list_files
 from coterie.features.items.journal.manifest import Manifest, decode_manifest_untrusted
 from coterie.formats.file_archive import FileEntry
+from coterie.formats.parts import Part
 from coterie.lists.plan import ITEMS_MEMBER, PLAN_MEMBER, InputFile, Item, Piece, Plan
-from coterie.lists.records import Part, Row, decode_row_untrusted
+from coterie.lists.records import Row, decode_row_untrusted
 from coterie_protocols.errors import BadMessage
 
 MODE = stat.S_IFREG | 0o644

@@ -12,7 +12,8 @@ from coterie.features.items.journal.journal import Cursor, Journal
 from coterie.features.items.journal.manifest import Blob, Manifest, decode_manifest_untrusted, read_manifest_untrusted
 from coterie.features.items.journal.segments import read_segment_untrusted, write_segment
 from coterie.formats.file_archive import FileEntry
-from coterie.lists.records import LargeFile, Part, Record, Row, iter_records_untrusted
+from coterie.formats.parts import Part
+from coterie.lists.records import LargeFile, Record, Row, iter_records_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
 

@@ -22,12 +22,13 @@ from coterie.features.items.pilot.reports import Reports
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.formats.file_archive import FileEntry, scan_outputs
 from coterie.formats.frozen_zip import FrozenZip
+from coterie.formats.parts import Part
 from coterie.lists.executor.connection import Connection, PilotGone
 from coterie.lists.executor.results import Results
 from coterie.lists.executor_frames import FromExecutor
 from coterie.lists.plan import Item
 from coterie.lists.reading import OutputReader
-from coterie.lists.records import LargeFile, Part, Record, Row, decode_row_untrusted
+from coterie.lists.records import LargeFile, Record, Row, decode_row_untrusted
 from coterie.system.locations import shorten_socket_path
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid

@@ -1,6 +1,5 @@
 """Tests that a large blob is read no more than necessary, and that its holes take no space."""
 
-import os
 from collections.abc import AsyncGenerator
 from pathlib import Path
 from random import Random
@@ -14,7 +13,6 @@ from hypothesis import strategies as st
 from coterie.node.store.blobs import FileBlobs, file_blobs, verified_files
 from coterie.node.store.blobs.blob_writer import HOLE_BYTES, append_sparse
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import UserError
 from coterie_protocols.formats.unixfs import compute_file_cid
 
 MIB = 1024 * 1024
@@ -134,28 +132,3 @@ def test_holes_never_change_the_content(writes: list[list[tuple[bytes, int]]]) -
             append_sparse(file.fileno(), chunk)
         file.seek(0)
         assert file.read() == b"".join(chunks)
-
-
-def test_descriptor_is_read_from_its_start_without_opening_it(
-    blobs: FileBlobs, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "source").write_bytes(CONTENT)
-    with (tmp_path / "source").open("rb", buffering=0) as file:
-        file.seek(5)
-        monkeypatch.delattr(Path, "open")
-        cid = blobs.put_file(Path(f"/proc/self/fd/{file.fileno()}"))
-        monkeypatch.undo()
-        assert file.tell() == 5
-    assert blobs.read_bytes(cid) == CONTENT
-
-
-@pytest.mark.parametrize(("name", "flags"), [("file", os.O_WRONLY), ("file", os.O_PATH), ("pipe", os.O_RDWR)])
-def test_descriptor_must_be_a_readable_regular_file(blobs: FileBlobs, tmp_path: Path, name: str, flags: int) -> None:
-    (tmp_path / "file").write_bytes(b"secret")
-    os.mkfifo(tmp_path / "pipe")
-    file = os.open(tmp_path / name, flags)
-    try:
-        with pytest.raises(UserError, match="not a regular file that is open for reading"):
-            blobs.put_file(Path(f"/proc/self/fd/{file}"))
-    finally:
-        os.close(file)

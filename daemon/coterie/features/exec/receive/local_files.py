@@ -16,8 +16,8 @@ from coterie.features.exec.local.records import Destination
 from coterie.features.exec.options import name_output
 from coterie.features.exec.receive.changes.received import ReceivedChanges
 from coterie.formats.file_archive import CHUNK_BYTES, LEFT_PREFIX, FileEntry, escape_name, iter_entries
+from coterie.formats.parts import Part
 from coterie.lists.large_content import LargeContent
-from coterie.lists.records import Part
 from coterie.source.file_cids import FileCids, prune_file_cids
 from coterie.source.git.committed_files import CommittedFiles
 from coterie.source.relative_paths import is_in_git, is_within

@@ -9,7 +9,8 @@ from typing import IO, TYPE_CHECKING, Final
 from coterie.client.calls.client import BLOB_TIMEOUT_S
 from coterie.features.exec.send.uploads import INPUTS_ROUTE, Uploads
 from coterie.formats.file_archive import read_range
-from coterie.formats.input_index import INDEX_ARTIFACT, SMALL_FILE_BYTES_MAX, FilePart, InputIndex
+from coterie.formats.input_index import INDEX_ARTIFACT, SMALL_FILE_BYTES_MAX, InputIndex
+from coterie.formats.parts import Part
 from coterie.source.file_cids import FileCids, prune_file_cids
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
@@ -45,17 +46,17 @@ class InputBlobs:
 
     def store_large(
         self, file: IO[bytes], ranges: Sequence[range], cids: FileCids, path: Path | None = None
-    ) -> tuple[FilePart, ...]:
+    ) -> tuple[Part, ...]:
         """Store the concatenated ranges of a file. If they are the whole file, its `path` saves a temporary copy.
 
         The caller must check afterward that the file has not changed.
         """
         divided = _divide(ranges, self._uploads.blob_bytes_max)
-        parts: list[FilePart] = []
+        parts: list[Part] = []
         for part in divided:
             cid = self._store(file, part, cids.get(part), path if len(divided) == 1 else None)
             cids.add(part, cid)
-            parts.append(FilePart(cid, sum(map(len, part))))
+            parts.append(Part(cid, sum(map(len, part))))
         return tuple(parts)
 
     def _store(self, file: IO[bytes], ranges: Sequence[range], cid: Cid | None, path: Path | None) -> Cid:

@@ -16,8 +16,8 @@ from coterie.features.items.pilot.pilot import Assignment, Pilot, PilotServices
 from coterie.features.items.pilot.sandboxed_executor import SandboxedExecutor
 from coterie.features.items.versions import get_list_version
 from coterie.formats.generated_steps import EXECUTOR_INPUT, JOBS_INPUT, SERIAL_INPUT
+from coterie.formats.parts import Part
 from coterie.lists.executor_frames import SETTINGS_VARIABLE, SOCKET_VARIABLE, Separation
-from coterie.lists.records import Part
 from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, LimitExceeded, SupervisorLost
 from coterie.sandbox.output_reader import OutputListener
 from coterie.system.file_range import FileRange

@@ -3,7 +3,6 @@
 import os
 import socket
 import stat
-from array import array
 from collections import deque
 from collections.abc import Generator
 from contextlib import contextmanager
@@ -11,12 +10,12 @@ from typing import Final
 
 import trio
 
+from coterie.system.descriptors import CONTROL_BYTES, decode_descriptor
 from coterie_protocols.errors import BadMessage
 
 DESCRIPTORS_MAX: Final = 16
 """How many may wait for their frames. More could exhaust the descriptors of the daemon."""
 _RECEIVE_BYTES: Final = 64 * 1024
-_ANCILLARY_BYTES: Final = socket.CMSG_SPACE(DESCRIPTORS_MAX * array("i").itemsize)
 
 
 class ExecutorStream(trio.abc.Stream):
@@ -36,13 +35,12 @@ class ExecutorStream(trio.abc.Stream):
         """Also raise BadMessage."""
         try:
             data, ancillary, _, _ = await self._stream.socket.recvmsg(
-                max_bytes or _RECEIVE_BYTES, _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC
+                max_bytes or _RECEIVE_BYTES, CONTROL_BYTES, socket.MSG_CMSG_CLOEXEC
             )
         except OSError as error:
             raise trio.BrokenResourceError(str(error)) from None
-        for level, kind, content in ancillary:
-            if (level, kind) == (socket.SOL_SOCKET, socket.SCM_RIGHTS):
-                self._descriptors.extend(array("i", content))
+        if (descriptor := decode_descriptor(ancillary)) is not None:
+            self._descriptors.append(descriptor)
         if len(self._descriptors) > DESCRIPTORS_MAX:
             raise BadMessage("too many files were passed")
         return data

@@ -16,9 +16,10 @@ from coterie.features.items.pilot.executor import CannotStartItems, ExecutorKill
 from coterie.features.items.pilot.executor_stream import ExecutorStream
 from coterie.features.items.pilot.item_inputs import ItemInputs
 from coterie.features.items.pilot.reports import Progress, Reports
+from coterie.formats.parts import Part
 from coterie.lists.executor_frames import INLINE_BYTES_MAX, RETRY_ERROR_CHARS_MAX, FromExecutor, Separation, ToExecutor
 from coterie.lists.fields import parse_json_untrusted
-from coterie.lists.records import Part, Record, Row, decode_record_untrusted, encode_frame
+from coterie.lists.records import Record, Row, decode_record_untrusted, encode_frame
 from coterie.system.file_range import FileRange
 from coterie_protocols.errors import BadMessage, UserError
 

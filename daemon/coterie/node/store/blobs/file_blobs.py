@@ -5,10 +5,8 @@ damage it later. A damaged blob is deleted when it is noticed, so that a peer or
 """
 
 import errno
-import fcntl
 import os
 import secrets
-import stat
 import tempfile
 from collections.abc import AsyncIterator, Callable, Generator, Iterator
 from contextlib import closing, contextmanager, suppress
@@ -26,7 +24,7 @@ from coterie.node.store.blobs.verified_files import VerifiedFiles, set_exact_tim
 from coterie.system.disk import translate_disk_errors
 from coterie.system.file_range import FileRange
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import LEAF_BYTES, CidHasher, UnixfsHasher, create_hasher_for
 
 _CID_CHARS = 59
@@ -35,7 +33,6 @@ INCOMING = "incoming"
 
 INLINE_HASH_BYTES_MAX: Final = 1024 * 1024
 """Files up to this size are hashed on the event loop, within a millisecond. Larger ones are hashed in a thread."""
-_DESCRIPTORS: Final = Path("/proc/self/fd")
 
 
 class FileBlobs:
@@ -164,10 +161,7 @@ class FileBlobs:
         return self._put(iter((data,)), "the data")
 
     def put_file(self, path: Path) -> Cid:
-        """Store a file's content durably, using constant memory. Raise UserError if it exceeds the size limit.
-
-        `path` can be `/proc/self/fd/N` for a regular file that is open for reading.
-        """
+        """Store a file's content durably, using constant memory. Raise UserError if it exceeds the size limit."""
         with closing(_read_chunks(path)) as chunks:
             return self._put(chunks, str(path))
 
@@ -342,27 +336,9 @@ def _get_file_size(path: Path) -> int:
 
 
 def _read_chunks(path: Path) -> Generator[bytes]:
-    if path.parent == _DESCRIPTORS:
-        yield from _read_descriptor(int(path.name))
-        return
     with path.open("rb") as file:
         while chunk := file.read(LEAF_BYTES):
             yield chunk
-
-
-def _read_descriptor(file: int) -> Iterator[bytes]:
-    """Read an open file from its start, without moving its offset.
-
-    Opening its path in /proc would check this user's permissions, not those of the process that passed the descriptor.
-    """
-    status = os.fstat(file)
-    if not stat.S_ISREG(status.st_mode) or not _is_open_for_reading(file):
-        raise UserError("cannot store the file: it is not a regular file that is open for reading")
-    return FileRange(file, 0, status.st_size).iter_chunks()
-
-
-def _is_open_for_reading(file: int) -> bool:
-    return not fcntl.fcntl(file, fcntl.F_GETFL) & (os.O_WRONLY | os.O_PATH)
 
 
 def _release_pages(path: Path) -> None:

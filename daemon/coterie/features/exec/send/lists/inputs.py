@@ -22,7 +22,7 @@ from coterie.features.exec.send.lists.chunks import Chunks
 from coterie.features.exec.send.lists.input_files import InputFiles
 from coterie.features.exec.send.uploads import Uploads
 from coterie.formats.file_archive import read_range
-from coterie.formats.input_index import FilePart
+from coterie.formats.parts import Part
 from coterie.lists.plan import InputFile, Item, Piece
 from coterie.source.file_cids import FileCids
 from coterie.system.file_copy import has_holes
@@ -91,7 +91,7 @@ class InputPacker:
                 cids.save()
             self._end_pack()
 
-    def _store_file(self, item: str, file: IO[bytes], path: Path, status: os.stat_result) -> tuple[FilePart, ...]:
+    def _store_file(self, item: str, file: IO[bytes], path: Path, status: os.stat_result) -> tuple[Part, ...]:
         """The upload opens the path again, so that must still lead to the same file."""
         cids = FileCids(file.fileno())
         try:
@@ -103,7 +103,7 @@ class InputPacker:
 
     def _store_large(
         self, file: IO[bytes], ranges: Sequence[range], cids: FileCids, path: Path | None = None
-    ) -> tuple[FilePart, ...]:
+    ) -> tuple[Part, ...]:
         parts = self._blobs.store_large(file, ranges, cids, path)
         self._blobs.parts += (part.blob for part in parts)
         return parts
