@@ -191,7 +191,8 @@ class FileBlobs:
             if offset:
                 await trio.to_thread.run_sync(self._hash_file, name, hasher)
             writer = BlobWriter(file, hasher, offset)
-            await self._write_stream(chunks, writer)
+            async for chunk in chunks:  # each arrives on the event loop, and a thread would only add CPU time
+                self._append(writer, chunk)
             if hasher.cid() != cid:
                 raise BadMessage(f"the {writer.size} bytes received do not hash to {cid}")
             await trio.to_thread.run_sync(self._commit_written, file, name, cid)
@@ -201,7 +202,12 @@ class FileBlobs:
         """Store a stream and return its CID. Raise BadMessage if it exceeds the size limit."""
         hasher = UnixfsHasher()
         with self._open_temp_file() as (file, name):
-            await self._write_stream(chunks, BlobWriter(file, hasher))
+            writer = BlobWriter(file, hasher)
+            async for chunk in chunks:
+                if len(chunk) < LEAF_BYTES:
+                    self._append(writer, chunk)
+                else:
+                    await trio.to_thread.run_sync(self._append, writer, chunk)
             cid = hasher.cid()
             await trio.to_thread.run_sync(self._commit_written, file, name, cid)
         return cid
@@ -212,15 +218,11 @@ class FileBlobs:
                 trio.from_thread.check_cancelled()
                 hasher.update(chunk)
 
-    async def _write_stream(self, chunks: AsyncIterator[bytes], writer: BlobWriter) -> None:
-        async for chunk in chunks:
-            if writer.size + len(chunk) > self._blob_bytes_max:
-                raise BadMessage(f"the blob is larger than {self._blob_bytes_max} bytes")
-            with translate_disk_errors(self._directory):
-                if len(chunk) >= INLINE_HASH_BYTES_MAX // 2:
-                    await trio.to_thread.run_sync(writer.write, chunk)
-                else:
-                    writer.write(chunk)
+    def _append(self, writer: BlobWriter, chunk: bytes) -> None:
+        if writer.size + len(chunk) > self._blob_bytes_max:
+            raise BadMessage(f"the blob is larger than {self._blob_bytes_max} bytes")
+        with translate_disk_errors(self._directory):
+            writer.write(chunk)
 
     def _put(self, chunks: Iterator[bytes], description: str) -> Cid:
         with translate_disk_errors(self._directory), self._open_temp_file() as (file, name):
