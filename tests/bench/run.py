@@ -5,7 +5,8 @@ Prints each figure with its goal, verdict and floor. Exits with 1 if a goal was 
 Requirements:
   split         Downloads NetworkX and pytest-split from PyPI.
   exec          GNU time and the Git history. It compares with GNU parallel and an interpreter with HyperQueue in
-                HYPERQUEUE_PYTHON, if it finds them. The comparison with rsync needs `sshd` on PATH, and root.
+                HYPERQUEUE_PYTHON or TaskVine in TASKVINE_PYTHON, if it finds them. The comparison with rsync needs
+                `sshd` on PATH, and root.
   repeat        The Git history, and an interpreter with Snakemake in SNAKEMAKE_PYTHON.
   blobs         Kubo's `ipfs` on PATH.
   organization  `gitea` on PATH.
@@ -111,7 +112,7 @@ TIMEOUT_FACTORS: Final = {
     "repair": 6,
     "state": 3,
     "maps": 30,
-    "exec": 80,
+    "exec": 150,
     "repeat": 40,
     "crawl": 4,
 }
