@@ -85,6 +85,6 @@ class ChangeRun:
             if change is not None:
                 received.add_change(io.BytesIO(change), number)
         client = Mock()
-        client.artifacts.return_value = {"artifacts": [{"name": name} for name in self._artifacts]}
+        client.list_stored_artifacts.return_value = set(self._artifacts)
         client.artifact = lambda _, name: [self._artifacts[name]]
         return deliver_changes(received, Delivery(client, "run", set(), Mock(force=force), Mock(), scratch))
