@@ -58,7 +58,8 @@ class LocalConnection(HttpConnection):
 
     def take_descriptor(self) -> int | None:
         """The caller closes it."""
-        descriptor, self._received = self._received, None
+        descriptor = self._received
+        self._received = None
         return descriptor
 
     def pass_descriptor(self, descriptor: int | None) -> None:

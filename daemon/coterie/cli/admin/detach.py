@@ -73,8 +73,10 @@ def report_start(client: Client, pid: int, announce: Announcer = lambda _: None)
 def _warn_about_isolation(status: StatusDocument) -> None:
     """Say what jobs lose if a daemon that has just started has less than the best sandbox."""
     isolation = status["isolation"]
-    if isolation and (isolation["problem"] or isolation["loss"]):
-        print_message(f"warning: {isolation['problem'] or isolation['loss']}\nfix: {isolation['remedy']}")
+    if not isolation:
+        return
+    if warning := isolation["problem"] or isolation["loss"]:
+        print_message(f"warning: {warning}\nfix: {isolation['remedy']}")
 
 
 def _format_options(overrides: Mapping[str, object]) -> Iterator[str]:

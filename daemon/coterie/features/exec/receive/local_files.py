@@ -393,10 +393,8 @@ def _record_cids(parent: int, name: str, draft: os.stat_result, parts: Sequence[
     ):
         cids = FileCids(file.fileno())
         status = cids.status
-        if not os.path.samestat(status, draft) or (status.st_size, status.st_mtime_ns) != (
-            draft.st_size,
-            draft.st_mtime_ns,
-        ):
+        is_unchanged = status.st_size == draft.st_size and status.st_mtime_ns == draft.st_mtime_ns
+        if not (os.path.samestat(status, draft) and is_unchanged):
             return
         start = 0
         for part in parts:
